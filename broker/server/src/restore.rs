@@ -335,7 +335,7 @@ impl Found {
         let absent_ms = plane.clock.steady_time().ms_since(gone_at);
         replica.ownership.handle_disconnect(plane.clock.now_ms(), absent_ms);
         let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(value).ok());
-        replica.exchanges = ExchangeReplica::restore(replica.note.served_ms, plane.clock.stored_steady_time(), stored);
+        replica.exchanges = ExchangeReplica::restore(replica.note.served(), plane.clock.stored_steady_time(), stored);
     }
 
     fn restore_messages(state: &mut crate::session::SessionState, known: &QueueState, messages: &mut FoundMessages) {

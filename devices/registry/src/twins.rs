@@ -137,7 +137,7 @@ impl Twins {
         let node = self.host.node();
         let mut writers = self.turn.lock();
         let now = ShadowStamp {
-            cluster_ms: node.backend().clock().cluster_ms(),
+            time: node.backend().clock().cluster_time(),
             node: node.cluster().map_or(0, |one| one.node().0),
             unix_ms: node.backend().clock().common_unix_ms(),
         };

@@ -235,8 +235,9 @@ impl<'w> Writer<'w> {
                 session.expiry_s = Some(0);
                 session.subscriptions.clear();
             }
-            session.served =
-                outward::replica_note(queue).filter(|_| part.is_some()).map(|note| (note.epoch, note.served_ms));
+            session.served = outward::replica_note(queue)
+                .filter(|_| part.is_some())
+                .map(|note| (note.epoch, note.served_cluster_ms));
             left_out += nonsense;
             self.session(session);
         }

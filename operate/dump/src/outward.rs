@@ -178,7 +178,7 @@ fn add_identity(to: &mut Destination, queue: &QueueState, stored: &Stored<'_>) {
             place.message_id = pair(queues::read_note(stored.note).and_then(|note| note.message_id), first_writer);
         }
         Destination::Retained { stamp, .. } => {
-            *stamp = schema::retained_stamp(stored.note).map(|stamp| (stamp.unix_ms, stamp.node.0));
+            *stamp = schema::retained_stamp(stored.note).map(|stamp| (stamp.time.as_ms(), stamp.node.0));
         }
     }
 }

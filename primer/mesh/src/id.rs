@@ -2,6 +2,8 @@
 
 use core::fmt;
 
+use primer_core::time::ClusterTime;
+
 /// Identifier of a node: a random number that is created with the node's store. A node with an empty disk is a new
 /// node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,15 +34,15 @@ pub struct Mark {
     pub number: u64,
 }
 
-/// Time of a write. Of two values for one key, the value with the higher stamp is valid on every node.
+/// Time and writer of a write. Of two values for one key, the value with the higher stamp is valid on every node.
 ///
 /// Stamps are totally ordered, so nodes that keep the highest one agree in whatever order the writes arrive. A new
 /// stamp is above the stamp of the value that it replaces. Between writes that do not know of each other, the cluster
-/// time decides ([`Feed::time_ms`](crate::table::Feed::time_ms)).
+/// time decides ([`Feed::time`](crate::table::Feed::time)).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// Cluster time of the write, in milliseconds. It is near the time since 1970 unless a wall clock was once wrong.
-    pub unix_ms: u64,
+    /// Time of the write.
+    pub time: ClusterTime,
     /// Writer, which decides between equal times. The bits 16 to 31 also count its writes within one millisecond.
     pub node: NodeId,
 }
@@ -64,9 +66,9 @@ impl Stamp {
         if self > last {
             self
         } else if last.is_by(self.node) && last.node.0 & COUNTER != COUNTER {
-            Self { unix_ms: last.unix_ms, node: NodeId(last.node.0 + (1 << COUNTER.trailing_zeros())) }
+            Self { time: last.time, node: NodeId(last.node.0 + (1 << COUNTER.trailing_zeros())) }
         } else {
-            Self { unix_ms: last.unix_ms.saturating_add(1), node: self.node }
+            Self { time: last.time.plus_ms(1), node: self.node }
         }
     }
 
@@ -74,7 +76,7 @@ impl Stamp {
     /// which subscribers are not told, because a deletion has no value that could say so.
     #[must_use]
     pub const fn quiet(self) -> Self {
-        Self { unix_ms: self.unix_ms, node: NodeId(self.node.0 | COUNTER) }
+        Self { time: self.time, node: NodeId(self.node.0 | COUNTER) }
     }
 
     /// Returns true for a [quiet](Self::quiet) stamp.
@@ -87,8 +89,8 @@ impl Stamp {
     #[must_use]
     pub fn to_bytes(self) -> [u8; 16] {
         let mut bytes = [0; 16];
-        let (unix_ms, node) = bytes.split_at_mut(8);
-        unix_ms.copy_from_slice(&self.unix_ms.to_le_bytes());
+        let (time, node) = bytes.split_at_mut(8);
+        time.copy_from_slice(&self.time.to_le_bytes());
         node.copy_from_slice(&self.node.0.to_le_bytes());
         bytes
     }
@@ -96,8 +98,8 @@ impl Stamp {
     /// Decodes a stamp at the beginning of `bytes`. Returns the stamp and the rest.
     #[must_use]
     pub fn read(bytes: &[u8]) -> Option<(Self, &[u8])> {
-        let (unix_ms, rest) = bytes.split_first_chunk()?;
+        let (time, rest) = bytes.split_first_chunk()?;
         let (node, rest) = rest.split_first_chunk()?;
-        Some((Self { unix_ms: u64::from_le_bytes(*unix_ms), node: NodeId(u64::from_le_bytes(*node)) }, rest))
+        Some((Self { time: ClusterTime::from_le_bytes(*time), node: NodeId(u64::from_le_bytes(*node)) }, rest))
     }
 }

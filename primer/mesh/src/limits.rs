@@ -1,6 +1,6 @@
 //! Limits of a cluster, each with its reason.
 
-use primer_core::backoff::Backoff;
+use primer_core::{backoff::Backoff, time::ClusterTime};
 
 /// Time for which a deletion is remembered, in milliseconds: 7 days, and longer while a member is away.
 pub const DELETIONS_KEPT_MS: u64 = 7 * 24 * 3600 * 1000;
@@ -130,9 +130,9 @@ pub const WHOLE_MS: u64 = 60_000;
 /// otherwise push each other forward with each heartbeat.
 pub const TIME_TOLERANCE_MS: u64 = 2;
 
-/// Highest time of another node that the cluster time follows, in milliseconds: the year 2096. The cluster time never
+/// Highest time of another node that the cluster time follows: the year 2096. The cluster time never
 /// goes back, and writer IDs have 42 bits for it, so one damaged frame must not use it up.
-pub const TIME_MS_MAX: u64 = 4_000_000_000_000;
+pub const CLUSTER_TIME_MAX: ClusterTime = ClusterTime::from_ms(4_000_000_000_000);
 
 /// Lag of a node's time at its start from which the rows that it has written since get new stamps, in milliseconds.
 /// Two right clocks differ a little too, and new stamps cost a write of each row.

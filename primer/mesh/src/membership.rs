@@ -10,6 +10,7 @@ mod tests;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
+use primer_core::time::ClusterTime;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -48,7 +49,7 @@ pub struct LogMember {
 #[derive(Debug, Clone)]
 pub struct Observation {
     /// Cluster time of the moment.
-    pub cluster_ms: u64,
+    pub time: ClusterTime,
     /// The members, the local node first.
     pub members: Vec<ObservedMember>,
     /// True while rows or messages from before a new connection are on their way.
@@ -107,8 +108,8 @@ pub struct Membership {
     healing_until_ms: u64,
     /// Last return of a node.
     returned_ms: u64,
-    /// Last partition, in cluster time.
-    partition: Range<u64>,
+    /// Last partition.
+    partition: Range<ClusterTime>,
 }
 
 /// Node that has dropped out of the view.
@@ -117,7 +118,7 @@ struct Absence {
     /// Time at which the node was last heard.
     heard_ms: u64,
     /// Cluster time from which the node may have missed rows.
-    cut_cluster_ms: u64,
+    cut_at: ClusterTime,
 }
 
 impl Membership {
@@ -193,7 +194,7 @@ impl Membership {
             self.queues = Arc::new(view);
         }
         if let Some(view) = sessions {
-            self.on_new_view(now_ms, observation.cluster_ms, view);
+            self.on_new_view(now_ms, observation.time, view);
         }
         if now_ms < self.waking_until_ms {
             self.prolong_waking(now_ms, *has_backlog);
@@ -332,8 +333,8 @@ impl Membership {
 
     /// Returns true if a cluster time lies in the partition that is healing now.
     #[must_use]
-    pub fn is_of_partition(&self, now_ms: u64, cluster_ms: u64) -> bool {
-        self.is_healing(now_ms) && self.partition.contains(&cluster_ms)
+    pub fn is_of_partition(&self, now_ms: u64, time: ClusterTime) -> bool {
+        self.is_healing(now_ms) && self.partition.contains(&time)
     }
 
     /// Returns true from the tick in which a broker leaves the view, for `period_ms`.
@@ -363,27 +364,25 @@ impl Membership {
         }
     }
 
-    fn on_new_view(&mut self, now_ms: u64, cluster_ms: u64, view: View) {
+    fn on_new_view(&mut self, now_ms: u64, time: ClusterTime, view: View) {
         if self.number == 0 {
             self.awake_since_ms = now_ms;
         }
         // A node drops out after a silence, and has noticed the cut up to a heartbeat earlier.
-        let absence = Absence {
-            heard_ms: now_ms.saturating_sub(QUIET_MS),
-            cut_cluster_ms: cluster_ms.saturating_sub(QUIET_MS + SILENT_MS / 2),
-        };
+        let absence =
+            Absence { heard_ms: now_ms.saturating_sub(QUIET_MS), cut_at: time.minus_ms(QUIET_MS + SILENT_MS / 2) };
         for node in self.sessions.others().filter(|node| view.get(*node).is_none()) {
             let earlier = self.absences.insert(node, absence);
             assert!(earlier.is_none(), "a node in the view is not absent");
         }
         let returned = self.absences.extract_if(.., |node, _| view.get(*node).is_some());
-        let cut_cluster_ms = returned.map(|(_, absence)| absence.cut_cluster_ms).min();
-        if let Some(since_ms) = cut_cluster_ms {
-            self.partition = since_ms..cluster_ms;
+        let cut_at = returned.map(|(_, absence)| absence.cut_at).min();
+        if let Some(since) = cut_at {
+            self.partition = since..time;
         }
         // A node that has started during a partition meets the other side for the first time.
         let meets_late = !self.is_starting(now_ms) && view.others().any(|node| self.sessions.get(node).is_none());
-        if cut_cluster_ms.is_some() || meets_late {
+        if cut_at.is_some() || meets_late {
             self.returned_ms = now_ms;
             self.healing_until_ms = now_ms + HEALING_MS;
         }

@@ -7,6 +7,11 @@
 //!
 //! The *cluster time* orders the writes of all nodes. It runs like steady time, and also moves forward to the cluster
 //! time of another node (docs/design/cluster.md#time).
+//!
+//! Steady time, cluster time and the wall clock are nearly equal while all clocks are right, so ordinary tests miss a
+//! mix-up. The first two therefore have types, [`SteadyTime`] and [`ClusterTime`], and are numbers (`_steady_ms`,
+//! `_cluster_ms`) only where they are encoded. A number named `_unix_ms` or `wall_ms` is always the time of day, which
+//! leaves the node as a number anyway. A plain `_ms` is a span, or a time of the monotonic clock.
 
 use std::{
     sync::{
@@ -17,7 +22,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::{message::NEVER_MS, time::SteadyTime};
+use primer_core::{
+    message::NEVER_MS,
+    time::{ClusterTime, SteadyTime},
+};
 use primer_mesh::{limits::CLOCKS_APART_MS, wall_clock::WallTime};
 use prost::Message as _;
 
@@ -73,7 +81,7 @@ pub struct Stamp {
     /// Time of the wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
     /// Cluster time.
-    pub cluster_ms: u64,
+    pub cluster_time: ClusterTime,
     /// Time by which the wall clock is probably late, in milliseconds: it was behind the last stamp at the start, has
     /// been set back since, or is behind the cluster. Its correction must not count as time without a process.
     pub lag_ms: u64,
@@ -148,16 +156,16 @@ impl Clock {
         SteadyTime::from_ms(self.shared.steady_ms.load(Ordering::Relaxed))
     }
 
-    /// Returns the cluster time, in milliseconds. It orders writes, and need not be the time since 1970.
+    /// Returns the present cluster time.
     #[must_use]
-    pub fn cluster_ms(&self) -> u64 {
-        self.shared.cluster_ms.load(Ordering::Relaxed).saturating_add(self.now_ms())
+    pub fn cluster_time(&self) -> ClusterTime {
+        ClusterTime::from_ms(self.shared.cluster_ms.load(Ordering::Relaxed)).plus_ms(self.now_ms())
     }
 
     /// Converts a cluster time to milliseconds since 1970 by the wall clock, for display.
     #[must_use]
-    pub fn cluster_to_unix_ms(&self, cluster_ms: u64) -> u64 {
-        wall_ms().saturating_sub(self.cluster_ms().saturating_sub(cluster_ms))
+    pub fn cluster_to_unix_ms(&self, time: ClusterTime) -> u64 {
+        wall_ms().saturating_sub(self.cluster_time().ms_since(time))
     }
 
     /// Returns the time of day on which the cluster agrees. Without a cluster, that is the wall clock.
@@ -191,20 +199,20 @@ impl Clock {
         *self.shared.wall_time.lock() = Some((time, self.now_ms()));
     }
 
-    /// Moves the cluster time forward, so that it was `start_ms` at the start of the node.
-    pub(crate) fn advance_cluster_time(&self, start_ms: u64) {
-        self.shared.cluster_ms.fetch_max(start_ms, Ordering::Relaxed);
+    /// Moves the cluster time forward, so that it was `start` at the start of the node.
+    pub(crate) fn advance_cluster_time(&self, start: ClusterTime) {
+        self.shared.cluster_ms.fetch_max(start.as_ms(), Ordering::Relaxed);
     }
 
     /// Returns the cluster time that a start at this moment would assume. It is later than the present one if the wall
     /// clock was behind at the start, and has been set since.
-    pub(crate) fn cluster_ms_by_wall_clock(&self) -> u64 {
-        self.shared.boot.lock().map_or(0, |Boot { last, .. }| cluster_ms_after(last, wall_ms()))
+    pub(crate) fn cluster_time_by_wall_clock(&self) -> ClusterTime {
+        self.shared.boot.lock().map_or(ClusterTime::ZERO, |Boot { last, .. }| cluster_time_after(last, wall_ms()))
     }
 
     /// Returns the cluster time of the last commit of the earlier process.
-    pub(crate) fn last_cluster_ms(&self) -> Option<u64> {
-        self.shared.boot.lock().map(|Boot { last, .. }| last.cluster_ms)
+    pub(crate) fn last_cluster_time(&self) -> Option<ClusterTime> {
+        self.shared.boot.lock().map(|Boot { last, .. }| last.cluster_time)
     }
 
     /// Returns the time without a process that the start has missed, beyond `counted_ms`, and adds it to that sum.
@@ -249,9 +257,9 @@ impl Clock {
     /// Continues the times of an earlier process. Call this before converting any time.
     pub(crate) fn go_on_from(&self, last: Stamp) {
         let steady_time = last.steady_time.plus_ms(off_ms(last, wall_ms()));
-        let cluster_ms = cluster_ms_after(last, wall_ms());
+        let cluster_time = cluster_time_after(last, wall_ms());
         self.shared.steady_ms.store(steady_time.minus_ms(self.now_ms()).as_ms(), Ordering::Relaxed);
-        self.shared.cluster_ms.store(cluster_ms.saturating_sub(self.now_ms()), Ordering::Relaxed);
+        self.shared.cluster_ms.store(cluster_time.minus_ms(self.now_ms()).as_ms(), Ordering::Relaxed);
         let wall_ms = wall_ms().saturating_sub(self.now_ms());
         self.shared.earliest_wall_ms.store(wall_ms.max(last.probable_wall_ms()), Ordering::Relaxed);
         *self.shared.boot.lock() = Some(Boot { last, wall_ms });
@@ -273,13 +281,13 @@ impl Clock {
             WallTime::InDoubt(_) => None,
         };
         let lag_ms = own_lag_ms.max(behind_cluster_ms.unwrap_or(0));
-        Stamp { steady_time, wall_ms, cluster_ms: self.cluster_ms(), lag_ms }
+        Stamp { steady_time, wall_ms, cluster_time: self.cluster_time(), lag_ms }
     }
 
     /// Handles a wall clock that was set back from the far future, and perhaps too far. Returns its lag behind the
     /// cluster time, which has not followed the leap. Later steps back are measured from the corrected time.
     fn handle_return_from_future(&self, now_ms: u64, wall_ms: u64) -> u64 {
-        let behind_ms = lag_ms(self.cluster_ms(), wall_ms).unwrap_or(0);
+        let behind_ms = lag_ms(self.cluster_time().as_ms(), wall_ms).unwrap_or(0);
         self.shared.earliest_wall_ms.store((wall_ms + behind_ms).saturating_sub(now_ms), Ordering::Relaxed);
         behind_ms
     }
@@ -312,10 +320,10 @@ fn off_ms(last: Stamp, wall_ms: u64) -> u64 {
 ///
 /// A wall clock that was far ahead at the last stamp, and has been set since, cannot measure the pause. The cluster
 /// time then stands in for that stamp, because it is the time of day unless a clock has misled it.
-fn cluster_ms_after(last: Stamp, wall_ms: u64) -> u64 {
+fn cluster_time_after(last: Stamp, wall_ms: u64) -> ClusterTime {
     let was_far_ahead = last.wall_ms > wall_ms.saturating_add(OFF_MS_MAX);
-    let last = if was_far_ahead { Stamp { wall_ms: last.cluster_ms, lag_ms: 0, ..last } } else { last };
-    last.cluster_ms.saturating_add(off_ms(last, wall_ms))
+    let last = if was_far_ahead { Stamp { wall_ms: last.cluster_time.as_ms(), lag_ms: 0, ..last } } else { last };
+    last.cluster_time.plus_ms(off_ms(last, wall_ms))
 }
 
 /// Returns the [lag](Stamp::lag_ms) of the wall clock; `None` if the expected time was probably the wrong one.
@@ -331,13 +339,19 @@ impl Stamp {
     /// Decodes a stamp; `None` if the bytes are invalid.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
         let StampRecord { steady_ms, wall_ms, cluster_ms, lag_ms } = StampRecord::decode(bytes).ok()?;
-        Some(Self { steady_time: SteadyTime::from_ms(steady_ms), wall_ms, cluster_ms, lag_ms })
+        Some(Self {
+            steady_time: SteadyTime::from_ms(steady_ms),
+            wall_ms,
+            cluster_time: ClusterTime::from_ms(cluster_ms),
+            lag_ms,
+        })
     }
 
     /// Encodes the stamp.
     pub(crate) fn to_bytes(self) -> Vec<u8> {
-        let Self { steady_time, wall_ms, cluster_ms, lag_ms } = self;
-        StampRecord { steady_ms: steady_time.as_ms(), wall_ms, cluster_ms, lag_ms }.encode_to_vec()
+        let Self { steady_time, wall_ms, cluster_time, lag_ms } = self;
+        StampRecord { steady_ms: steady_time.as_ms(), wall_ms, cluster_ms: cluster_time.as_ms(), lag_ms }
+            .encode_to_vec()
     }
 
     /// Converts steady time to the wall clock of this stamp, for other machines. A known lag of that clock is added,
@@ -356,7 +370,7 @@ impl Stamp {
         let ran_ms = self.steady_time.as_ms().abs_diff(last.steady_time.as_ms());
         last.wall_ms.saturating_add(ran_ms).abs_diff(self.wall_ms) > DRIFT_MS_MAX
             || last.lag_ms.abs_diff(self.lag_ms) >= CLOCKS_APART_MS
-            || last.cluster_ms.saturating_add(ran_ms).abs_diff(self.cluster_ms) > DRIFT_MS_MAX
+            || last.cluster_time.plus_ms(ran_ms).as_ms().abs_diff(self.cluster_time.as_ms()) > DRIFT_MS_MAX
     }
 }
 
@@ -385,7 +399,12 @@ mod tests {
     const TODAY_MS: u64 = 1_790_000_000_000;
 
     const fn stamp(steady_ms: u64, wall_ms: u64) -> Stamp {
-        Stamp { steady_time: SteadyTime::from_ms(steady_ms), wall_ms, cluster_ms: steady_ms + 9, lag_ms: 0 }
+        Stamp {
+            steady_time: SteadyTime::from_ms(steady_ms),
+            wall_ms,
+            cluster_time: ClusterTime::from_ms(steady_ms + 9),
+            lag_ms: 0,
+        }
     }
 
     #[test]
@@ -402,8 +421,8 @@ mod tests {
     #[test]
     fn a_clock_that_was_set_back_from_the_far_future_measures_the_pause_from_the_cluster_time() {
         let last = stamp(TODAY_MS, TODAY_MS + 4 * OFF_MS_MAX);
-        assert_eq!(cluster_ms_after(last, TODAY_MS + HOUR_MS), TODAY_MS + HOUR_MS);
-        assert_eq!(cluster_ms_after(last, 5), last.cluster_ms, "1970");
+        assert_eq!(cluster_time_after(last, TODAY_MS + HOUR_MS), ClusterTime::from_ms(TODAY_MS + HOUR_MS));
+        assert_eq!(cluster_time_after(last, 5), last.cluster_time, "1970");
     }
 
     /// Regression: a box forgot the date while its clock showed 1970. It then started an hour late, and took the

@@ -14,7 +14,7 @@ use primer::internal::cluster::{
         wire::{Message as _, SessionRow},
     },
 };
-use primer_core::address::SHARE;
+use primer_core::{address::SHARE, time::ClusterTime};
 use primer_mqtt::session::Terms;
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
@@ -97,7 +97,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
     let mut state = session.lock();
     let may_move = state.rights.reader().is_none_or(|owner| hub.access.may_take_over(owner, identity));
     let replica = state.replica.as_mut().filter(|_| may_move)?;
-    if replica.ownership.begin_move(&row, stamp, replica.note.served_ms) {
+    if replica.ownership.begin_move(&row, stamp, replica.note.served()) {
         replica.messages.catch_up();
         let view = hub.replication.view();
         let now_ms = hub.plane.clock.now_ms();
@@ -136,12 +136,12 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
     // A node that does not answer in time merges its state later.
     let _ = timeout(MOVE_PATIENCE, all_have_answered).await;
     let mut state = session.lock();
-    let claim_ms = state.claim.as_ref().map_or(0, |claim| claim.unix_ms);
+    let claimed_at = state.claim.as_ref().map_or(ClusterTime::ZERO, |claim| claim.time);
     let is_free = !state.is_connected();
     if let Some(replica) = &mut state.replica {
         replica.ownership.end_move();
         if replica.ownership.is_leader() && is_free {
-            replica.note.served_ms = claim_ms;
+            replica.note.set_served(claimed_at);
             exchanges::adopt(&hub.plane, &hub.replication, &mut state);
             replicas::store_note(&mut state);
             hub.stats.counters.sessions_moved.add(1);
@@ -181,7 +181,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         if is_new {
             replica.note.epoch = ownership::first_epoch(claim, terms.clean_start, before.as_ref());
         }
-        replica.note.served_ms = claim.unix_ms;
+        replica.note.set_served(claim.time);
         replica.ownership.handle_connect();
         replica.exchanges.handle_connect();
         replicas::store_note(&mut state);

@@ -147,7 +147,7 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
         };
         hub.replication.note_conflict(json!({"retained": topic, "kept": shown(&message), "replaced": shown(before)}));
     }
-    let is_late = replacement.is_late(batch.now_ms, cluster.stamp().unix_ms, &membership);
+    let is_late = replacement.is_late(batch.now_ms, cluster.stamp().time, &membership);
     // Subscribers also get the messages that the store refuses, and may then have any value.
     let was_refused = refused.is_some();
     let before = refused.or_else(|| present.as_ref().map(|kept| (kept.message.clone(), qos_of(kept.qos))));

@@ -136,8 +136,7 @@ pub(crate) fn try_to_keep(
     let qos = publication.qos;
     let publisher = publication.publisher.filter(|id| id.len() <= SHOWN_BYTES_MAX);
     let clock = &hub.plane.clock;
-    let unix_s =
-        (stamp.map_or_else(|| clock.unix_ms(), |stamp| clock.cluster_to_unix_ms(stamp.unix_ms)) / 1_000) as u32;
+    let unix_s = (stamp.map_or_else(|| clock.unix_ms(), |stamp| clock.cluster_to_unix_ms(stamp.time)) / 1_000) as u32;
     let mut moving = journal.is_some().then(|| hub.uncommitted.lock());
     let new = RetainedMessage {
         deposit: keeper.map(|keeper| Arc::new(keeper.deposit(&hub.parties, pool, cost))),

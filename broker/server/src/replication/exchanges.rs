@@ -36,7 +36,7 @@ pub(crate) fn report(plane: &Plane, state: &mut SessionState, is_whole: bool) ->
     let open = Exchanges { orphans, last_packet_id, ..list_open(state, is_whole) };
     let clock = &plane.clock;
     let replica = state.replica.as_mut()?;
-    replica.exchanges.report(replica.note.served_ms, clock.to_steady(clock.now_ms()).unwrap_or(SteadyTime::ZERO), open)
+    replica.exchanges.report(replica.note.served(), clock.to_steady(clock.now_ms()).unwrap_or(SteadyTime::ZERO), open)
 }
 
 /// Returns the exchanges that are open at this node. Publishes at QoS 1 are included only with `is_whole`.
@@ -74,7 +74,7 @@ pub(crate) fn learn(plane: &Plane, replication: &Replication, state: &mut Sessio
     if membership.lacks_brokers() && membership.is_healing(plane.clock.now_ms()) {
         replica.exchanges.doubt_former_leader();
     }
-    match (replica.exchanges.learn(replica.note.served_ms, new), &mut state.durable) {
+    match (replica.exchanges.learn(replica.note.served(), new), &mut state.durable) {
         (Learned::Own(told), _) => recover_exchanges(plane, state, &told),
         (Learned::Store(later), Some(durable)) => {
             durable.put(schema::EXCHANGES.into(), later.encode_to_vec().into());

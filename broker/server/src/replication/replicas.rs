@@ -55,11 +55,11 @@ pub(crate) fn replicate(
     message_id_of: impl Fn(u64) -> Option<MessageId>,
 ) {
     let Some(cluster) = plane.node.cluster() else { return };
-    let writer = || new_writer(cluster.stamp().unix_ms, cluster.node(), primer::internal::system::random());
+    let writer = || new_writer(cluster.stamp().time, cluster.node(), primer::internal::system::random());
     let is_new = note.is_none();
     let note = note.unwrap_or_else(|| ReplicaNote {
         epoch: 0,
-        served_ms: u64::from(state.is_established()),
+        served_cluster_ms: u64::from(state.is_established()),
         first_writer: writer(),
     });
     let first = |position: u64| MessageId { writer: note.first_writer, number: position + 1 };

@@ -52,7 +52,12 @@ use primer::internal::{
     frontend::Clock,
     journal::LoadedMessage,
 };
-use primer_core::{address::SHARE, backlog::Stub, message::Message, time::SteadyTime};
+use primer_core::{
+    address::SHARE,
+    backlog::Stub,
+    message::Message,
+    time::{ClusterTime, SteadyTime},
+};
 use primer_mqtt::codec::packet::{PacketId, QoS};
 use prost::Message as _;
 
@@ -355,13 +360,24 @@ pub struct ReplicaNote {
     pub epoch: u64,
     /// Time of the claim of the last connection at the local node; 0 if there was none.
     #[prost(uint64, tag = "2")]
-    pub served_ms: u64,
+    pub served_cluster_ms: u64,
     /// Writer of the messages from before the cluster, whose notes have no identifiers.
     #[prost(fixed64, tag = "3")]
     pub first_writer: u64,
 }
 
 impl ReplicaNote {
+    /// Returns the time of the claim of the last connection at the local node; 0 if there was none.
+    #[must_use]
+    pub const fn served(self) -> ClusterTime {
+        ClusterTime::from_ms(self.served_cluster_ms)
+    }
+
+    /// Records the time of the claim of a connection at the local node.
+    pub const fn set_served(&mut self, claim: ClusterTime) {
+        self.served_cluster_ms = claim.as_ms();
+    }
+
     /// Encodes the note.
     #[must_use]
     pub fn to_bytes(self) -> Box<[u8]> {

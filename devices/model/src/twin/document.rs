@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use primer_core::time::ClusterTime;
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -111,8 +112,8 @@ impl Document {
         let Some(last) = self.root.assigned.max(self.root.opened) else { return now };
         // A shadow from the backup of another cluster can be years ahead of the cluster time. Such a shadow goes on by
         // the time of day. If its stamps only counted upwards, the side with more writes would win a merge.
-        let has_times_of_day = last.cluster_ms > now.cluster_ms.saturating_add(SHADOW_STAMP_LEAD_MS_MAX);
-        let time_ms = if has_times_of_day { now.unix_ms } else { now.cluster_ms };
-        ShadowStamp { cluster_ms: time_ms.max(last.cluster_ms.saturating_add(1)), ..now }
+        let has_times_of_day = last.time > now.time.plus_ms(SHADOW_STAMP_LEAD_MS_MAX);
+        let time = if has_times_of_day { ClusterTime::from_ms(now.unix_ms) } else { now.time };
+        ShadowStamp { time: time.max(last.time.plus_ms(1)), ..now }
     }
 }

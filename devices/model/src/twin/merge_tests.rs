@@ -1,5 +1,6 @@
 //! Tests of merging and of the stored form, over random histories of three nodes.
 
+use primer_core::time::ClusterTime;
 use proptest::{collection, prelude::*, sample::Index};
 use serde_json::{Value, json};
 
@@ -16,7 +17,14 @@ enum Step {
 fn run(stored: Option<&Document>, operation: ShadowOperation, state: &Value, unix_ms: u64, node: u64) -> ShadowOutcome {
     let id = ShadowId { thing: "t", name: None };
     let payload = json!({ "state": state }).to_string();
-    apply(id, stored, operation, payload.as_bytes(), ShadowStamp { cluster_ms: unix_ms, node, unix_ms }, 1 << 20)
+    apply(
+        id,
+        stored,
+        operation,
+        payload.as_bytes(),
+        ShadowStamp { time: ClusterTime::from_ms(unix_ms), node, unix_ms },
+        1 << 20,
+    )
 }
 
 fn desire(stored: Option<&Document>, desired: &Value, unix_ms: u64, node: u64) -> Document {
@@ -138,7 +146,8 @@ fn with_valve(mut document: Document, valve: &str, now: ShadowStamp) -> Document
 #[test]
 fn the_later_write_wins_in_a_restored_shadow_whose_stamps_are_ahead_of_the_cluster_time() {
     const TODAY_MS: u64 = 1_790_000_000_000;
-    let at = |cluster_ms, node| ShadowStamp { cluster_ms, node, unix_ms: TODAY_MS + cluster_ms };
+    let at =
+        |cluster_ms, node| ShadowStamp { time: ClusterTime::from_ms(cluster_ms), node, unix_ms: TODAY_MS + cluster_ms };
     let old = desire(None, &json!({}), TODAY_MS, 1);
     let busy = with_valve(with_valve(old.clone(), "ajar", at(1_000, 1)), "open", at(2_000, 1));
     let later = with_valve(old, "closed", at(5_000, 2));
@@ -147,8 +156,13 @@ fn the_later_write_wins_in_a_restored_shadow_whose_stamps_are_ahead_of_the_clust
 
 #[test]
 fn the_cluster_time_decides_a_merge_and_clients_see_the_time_of_day() {
-    let earlier = with_valve(Document::missing(), "open", ShadowStamp { cluster_ms: 1, node: 1, unix_ms: 9_000 });
-    let later = with_valve(Document::missing(), "closed", ShadowStamp { cluster_ms: 2, node: 2, unix_ms: 5_000 });
+    let earlier =
+        with_valve(Document::missing(), "open", ShadowStamp { time: ClusterTime::from_ms(1), node: 1, unix_ms: 9_000 });
+    let later = with_valve(
+        Document::missing(),
+        "closed",
+        ShadowStamp { time: ClusterTime::from_ms(2), node: 2, unix_ms: 5_000 },
+    );
     let merged = earlier.merge(&later);
     let shown = merged.snapshot(&merged.state());
     assert_eq!(shown["state"]["desired"]["valve"], "closed");

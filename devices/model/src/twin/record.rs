@@ -17,6 +17,7 @@
 
 use std::collections::BTreeSet;
 
+use primer_core::time::ClusterTime;
 use prost::Message;
 use serde_json::Value;
 
@@ -115,12 +116,17 @@ struct RegisterRecord {
 }
 
 impl StampRecord {
-    fn new(&ShadowStamp { cluster_ms, node, unix_ms }: &ShadowStamp) -> Self {
+    fn new(&ShadowStamp { time, node, unix_ms }: &ShadowStamp) -> Self {
+        let cluster_ms = time.as_ms();
         Self { node, cluster_ms, unix_ms: (unix_ms != cluster_ms).then_some(unix_ms) }
     }
 
     fn to_stamp(&self) -> ShadowStamp {
-        ShadowStamp { cluster_ms: self.cluster_ms, node: self.node, unix_ms: self.unix_ms.unwrap_or(self.cluster_ms) }
+        ShadowStamp {
+            time: ClusterTime::from_ms(self.cluster_ms),
+            node: self.node,
+            unix_ms: self.unix_ms.unwrap_or(self.cluster_ms),
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the shadow protocol on a single node.
 
+use primer_core::time::ClusterTime;
 use serde_json::{Value, json};
 
 use super::{
@@ -20,7 +21,7 @@ struct Lamp {
 impl Lamp {
     fn ask(&mut self, operation: ShadowOperation, payload: &[u8]) -> ShadowOutcome {
         self.now_s += 1;
-        let now = ShadowStamp { cluster_ms: self.now_s * 1_000, node: 7, unix_ms: self.now_s * 1_000 };
+        let now = ShadowStamp { time: ClusterTime::from_ms(self.now_s * 1_000), node: 7, unix_ms: self.now_s * 1_000 };
         let outcome = apply(LAMP, self.stored.as_ref(), operation, payload, now, SHADOW_BYTES_DEFAULT);
         if let Some(document) = &outcome.document {
             self.stored = Some(Document::decode(&document.encode()).unwrap());
@@ -65,7 +66,7 @@ fn topics_of_requests_are_recognised_and_replies_are_not() {
 #[test]
 fn names_follow_the_rules_of_aws() {
     let status = |thing: &str, name: Option<&str>| {
-        let now = ShadowStamp { cluster_ms: 1, node: 1, unix_ms: 1 };
+        let now = ShadowStamp { time: ClusterTime::from_ms(1), node: 1, unix_ms: 1 };
         apply(ShadowId { thing, name }, None, Update, br#"{"state":{}}"#, now, 100).status()
     };
     assert_eq!(status(&"a".repeat(128), Some(&"b".repeat(64))), 200);
@@ -209,7 +210,7 @@ fn the_limit_applies_to_the_whole_state_and_allows_shrinking() {
     let room = SHADOW_BYTES_DEFAULT - r#"{"desired":{"a":""}}"#.len();
     assert_eq!(lamp.desire(&json!({ "a": "x".repeat(room) }))["a"].as_str().unwrap().len(), room);
     assert_eq!(lamp.ask(Update, br#"{"state":{"reported":{"b":1}}}"#).status(), 413);
-    let now = ShadowStamp { cluster_ms: 0, node: 1, unix_ms: 0 };
+    let now = ShadowStamp { time: ClusterTime::from_ms(0), node: 1, unix_ms: 0 };
     let shrunk = apply(LAMP, lamp.stored.as_ref(), Update, br#"{"state":{"desired":{"a":"x"}}}"#, now, 5);
     assert_eq!(shrunk.document.unwrap().state(), json!({ "desired": { "a": "x" } }), "even with a slow clock");
 }

@@ -9,6 +9,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use primer_core::time::ClusterTime;
 use serde_json::{Map, Value};
 
 use super::json;
@@ -20,8 +21,8 @@ const TOMBSTONE_OVERHEAD_BYTES: usize = 24;
 /// Time of a write. Of two writes to a key, the write with the higher stamp wins on every node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShadowStamp {
-    /// Cluster time in milliseconds, which runs alike on both sides of a cut whatever their wall clocks say.
-    pub cluster_ms: u64,
+    /// Cluster time, which runs alike on both sides of a cut whatever their wall clocks say.
+    pub time: ClusterTime,
     /// Number of the writing node, unique in the cluster. Decides between equal times.
     pub node: u64,
     /// Milliseconds since 1970, for the timestamps that clients see.

@@ -1,5 +1,7 @@
 //! Frames that two nodes exchange.
 
+use primer_core::time::ClusterTime;
+
 use super::forwards::{Forward, Reply};
 use crate::{
     id::{Mark, NodeId, Origin},
@@ -7,12 +9,12 @@ use crate::{
     table::{Batch, Difference, Known},
 };
 
-/// Times of a frame's sender, in milliseconds. Both are 0 in most heartbeats.
+/// Times of a frame's sender. Both are 0 in most heartbeats.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Times {
     /// Cluster time.
-    pub cluster_ms: u64,
-    /// Time since 1970 by the wall clock.
+    pub cluster_time: ClusterTime,
+    /// Milliseconds since 1970 by the wall clock.
     pub wall_ms: u64,
 }
 

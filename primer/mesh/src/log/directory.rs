@@ -1,5 +1,7 @@
 //! Changes of the directory. A proposer that loses a decision applies its amendments again, to the winning value.
 
+use primer_core::time::ClusterTime;
+
 use super::{
     incarnations::Reach,
     limits::{CLOSED_RANGES_MAX, DELETED_LOGS_MAX, DIRECTORY_BYTES_MAX, FORCED_OFFSET_STEP, LOGS_MAX, RANGES_BYTES},
@@ -46,9 +48,9 @@ impl Directory {
 
     /// Creates the first version of a directory.
     #[must_use]
-    pub fn founded(founder: Incarnation, unix_ms: u64) -> Self {
+    pub fn founded(founder: Incarnation, now: ClusterTime) -> Self {
         // The complement gives the older directory the higher rank. Bits of the founder tell equal times apart.
-        let rank = Rank { origin: !(unix_ms << 20 | founder & 0xF_FFFF), ..Rank::default() };
+        let rank = Rank { origin: !(now.as_ms() << 20 | founder & 0xF_FFFF), ..Rank::default() };
         Self { rank, voters: vec![founder], founder, ..Self::default() }
     }
 

@@ -8,6 +8,8 @@ use std::{
     ops::Range,
 };
 
+use primer_core::time::ClusterTime;
+
 use super::{
     directory::Amendment,
     limits::{AMENDMENT_MS, FORCED_OFFSET_STEP, PROPOSAL_PAUSE_MS, RESEND_MS},
@@ -126,17 +128,17 @@ impl LogNode {
     }
 
     /// Begins a directory with this node as its voter, unless the node knows one.
-    pub fn found(&mut self, now_ms: u64, unix_ms: u64) {
+    pub fn found(&mut self, now_ms: u64, now: ClusterTime) {
         if self.directory().voters.is_empty() {
-            self.learn(now_ms, Directory::founded(self.own, unix_ms));
+            self.learn(now_ms, Directory::founded(self.own, now));
         }
     }
 
     /// Makes this node the only voter without a decision, and closes all ranges by force, because the old voters may
     /// have decided more than this node knows.
-    pub fn promote(&mut self, now_ms: u64, unix_ms: u64) {
+    pub fn promote(&mut self, now_ms: u64, now: ClusterTime) {
         let mut next = Directory { voters: vec![self.own], founder: self.own, ..self.directory().clone() };
-        next.rank = Rank { is_shared: true, era: unix_ms.max(next.rank.era.saturating_add(1)), ..next.rank };
+        next.rank = Rank { is_shared: true, era: now.as_ms().max(next.rank.era.saturating_add(1)), ..next.rank };
         for layout in &mut next.logs {
             let replica = layout.chain.iter().copied().find(|replica| self.view.get(*replica).is_some());
             let survivor = replica.or_else(|| self.view.chain(layout, |_| true).first().copied()).unwrap_or(self.own);

@@ -15,7 +15,7 @@ fn member(node: u64, is_steady: bool) -> ObservedMember {
 
 fn observe(membership: &mut Membership, now_ms: u64, other: ObservedMember, has_backlog: bool) -> bool {
     let members = vec![member(1, true), other];
-    let observation = Observation { cluster_ms: LEAD_MS + now_ms, members, has_backlog };
+    let observation = Observation { time: ClusterTime::from_ms(LEAD_MS + now_ms), members, has_backlog };
     membership.handle_members(now_ms, &observation)
 }
 
@@ -54,7 +54,7 @@ fn a_witness_and_an_unknown_member_have_no_queues() {
 #[test]
 fn a_partition_covers_the_rows_that_were_written_during_it() {
     let membership = after_a_cut();
-    let covers = |at_ms| membership.is_of_partition(20_000, LEAD_MS + at_ms);
+    let covers = |at_ms| membership.is_of_partition(20_000, ClusterTime::from_ms(LEAD_MS + at_ms));
     assert_eq!([9_000, 10_000, 19_999, 20_000].map(covers), [false, true, true, false]);
 }
 

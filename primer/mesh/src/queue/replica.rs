@@ -5,7 +5,7 @@ use std::{
     ops::Range,
 };
 
-use primer_core::queue::Role;
+use primer_core::{queue::Role, time::ClusterTime};
 
 use super::{
     maybe_delivered::{Doubt, Situation},
@@ -281,10 +281,10 @@ impl<W> QueueReplica<W> {
     }
 
     /// Creates a group at all nodes, unless the group is present.
-    pub fn add_group(&mut self, unix_ms: u64, name: &str, options: Vec<u8>) {
+    pub fn add_group(&mut self, now: ClusterTime, name: &str, options: Vec<u8>) {
         let group = self.summary.groups.entry(name.to_owned()).or_default();
         if !group.is_present() {
-            group.created_ms = unix_ms.max(group.removed_ms.saturating_add(1));
+            group.created_cluster_ms = now.as_ms().max(group.removed_cluster_ms.saturating_add(1));
             group.options = options;
             self.tell_all();
         }
@@ -297,25 +297,25 @@ impl<W> QueueReplica<W> {
     }
 
     /// Pauses or resumes the queue at all nodes. The last change counts.
-    pub fn set_paused(&mut self, unix_ms: u64, is_paused: bool) {
-        self.summary.set_paused(unix_ms, is_paused);
+    pub fn set_paused(&mut self, now: ClusterTime, is_paused: bool) {
+        self.summary.set_paused(now, is_paused);
         self.tell_all();
     }
 
     /// Returns a summary that removes all known messages and groups. Messages that are unknown here stay.
     #[must_use]
-    pub fn tombstone(&self, unix_ms: u64) -> Summary {
-        let deleted_ms = unix_ms.max(self.summary.deleted_ms.saturating_add(1));
-        let mut summary = Summary { done: self.seen.clone(), deleted_ms, ..self.summary.clone() };
+    pub fn tombstone(&self, now: ClusterTime) -> Summary {
+        let deleted_cluster_ms = now.as_ms().max(self.summary.deleted_cluster_ms.saturating_add(1));
+        let mut summary = Summary { done: self.seen.clone(), deleted_cluster_ms, ..self.summary.clone() };
         summary.done.add(&self.unseen());
         summary.groups.values_mut().for_each(GroupState::remove);
-        summary.set_paused(unix_ms, false);
+        summary.set_paused(now, false);
         summary
     }
 
     /// Merges a summary of another replica, or of the store.
     pub fn merge(&mut self, summary: &Summary) -> Changes {
-        let is_deleted = summary.deleted_ms > self.summary.deleted_ms;
+        let is_deleted = summary.deleted_cluster_ms > self.summary.deleted_cluster_ms;
         let news = self.summary.merge(summary);
         self.is_stored &= news.done.is_empty() && news.done_by.is_empty();
         if news.has_header {
@@ -455,9 +455,9 @@ impl<W> QueueReplica<W> {
     /// Bounds the summary. A forgotten message or group comes back if an absent node still has it.
     fn forget_former(&mut self) {
         let Summary { groups, done, .. } = &mut self.summary;
-        let removals: BTreeSet<u64> = groups.values().map(|group| group.removed_ms).collect();
+        let removals: BTreeSet<u64> = groups.values().map(|group| group.removed_cluster_ms).collect();
         if let Some(newest) = removals.into_iter().nth_back(FORMER_MAX) {
-            groups.retain(|_, group| group.is_present() || group.removed_ms > newest);
+            groups.retain(|_, group| group.is_present() || group.removed_cluster_ms > newest);
         }
         let mut writers: BTreeSet<u64> = done.runs().map(|(first, _)| first.writer).collect();
         writers
@@ -489,7 +489,7 @@ impl<W> QueueReplica<W> {
         self.placement.set_stepped_back(from, !update.keeps_place);
         self.release_former();
         let changes = Changes { takes_copies, ..self.merge(&update.summary) };
-        let is_of_present_queue = update.summary.deleted_ms == self.summary.deleted_ms;
+        let is_of_present_queue = update.summary.deleted_cluster_ms == self.summary.deleted_cluster_ms;
         if self.summary.leader.holder() == Some(from) && is_of_present_queue {
             self.take_outline(update.outline.as_ref());
         }
@@ -635,9 +635,12 @@ impl<W> QueueReplica<W> {
         round.sent_ms = now_ms;
         round.sent += 1;
         round.has.add(&untold.done); // closes the gaps of messages that were done before they were sent
-        let Summary { leader, token_holder, deleted_ms, .. } = self.summary;
-        let summary =
-            if tells_all { self.summary.clone() } else { Summary { leader, token_holder, deleted_ms, ..untold } };
+        let Summary { leader, token_holder, deleted_cluster_ms, .. } = self.summary;
+        let summary = if tells_all {
+            self.summary.clone()
+        } else {
+            Summary { leader, token_holder, deleted_cluster_ms, ..untold }
+        };
         let summary = self.without_hidden_ends(summary);
         let round = self.rounds.get(&to)?;
         Some(Update {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use primer_core::time::ClusterTime;
 use prost::Message;
 
 use crate::{id::NodeId, session::MessageIdSet};
@@ -23,12 +24,12 @@ pub struct Leadership {
 /// Consumer group, present or removed.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct GroupState {
-    /// Time of the last creation, in milliseconds since 1970.
+    /// Time of the last creation.
     #[prost(uint64, tag = "1")]
-    pub created_ms: u64,
+    pub created_cluster_ms: u64,
     /// Time of the last creation that was removed.
     #[prost(uint64, tag = "2")]
-    pub removed_ms: u64,
+    pub removed_cluster_ms: u64,
     /// Options of the group, as in the store.
     #[prost(bytes = "vec", tag = "3")]
     pub options: Vec<u8>,
@@ -51,7 +52,7 @@ pub struct Summary {
     pub pause: u64,
     /// Time of the last deletion of a queue with the same name.
     #[prost(uint64, tag = "4")]
-    pub deleted_ms: u64,
+    pub deleted_cluster_ms: u64,
     /// Groups by name.
     #[prost(btree_map = "string, message", tag = "5")]
     pub groups: BTreeMap<String, GroupState>,
@@ -76,11 +77,11 @@ impl GroupState {
     /// Returns true unless the group is removed.
     #[must_use]
     pub const fn is_present(&self) -> bool {
-        self.created_ms > self.removed_ms
+        self.created_cluster_ms > self.removed_cluster_ms
     }
 
     pub(super) fn remove(&mut self) {
-        self.removed_ms = self.created_ms.max(self.removed_ms);
+        self.removed_cluster_ms = self.created_cluster_ms.max(self.removed_cluster_ms);
         self.done = MessageIdSet::default();
     }
 
@@ -119,10 +120,10 @@ impl Summary {
         self.groups.iter().filter(|(_, group)| group.is_present())
     }
 
-    pub(super) fn set_paused(&mut self, unix_ms: u64, is_paused: bool) {
-        // The change beats every known change, even if the clock is behind. Between concurrent changes the wall clocks
-        // decide, and at equal times the pause wins by the lowest bit.
-        self.pause = unix_ms.max((self.pause >> 1) + 1) << 1 | u64::from(is_paused);
+    pub(super) fn set_paused(&mut self, now: ClusterTime, is_paused: bool) {
+        // The change beats every known change, even if the clock is behind. Between concurrent changes the cluster
+        // time decides, and at equal times the pause wins by the lowest bit.
+        self.pause = now.as_ms().max((self.pause >> 1) + 1) << 1 | u64::from(is_paused);
     }
 
     /// Merges the summary of another replica, and returns the changes.
@@ -131,12 +132,12 @@ impl Summary {
     /// nothing, and replicas that have exchanged their summaries are equal. Nothing follows from an absence: a replica
     /// that has lost its state removes nothing elsewhere.
     pub(super) fn merge(&mut self, other: &Self) -> News {
-        let header = |one: &Self| (one.leader, one.token_holder, one.pause, one.deleted_ms);
+        let header = |one: &Self| (one.leader, one.token_holder, one.pause, one.deleted_cluster_ms);
         let before = header(self);
         self.leader = self.leader.max(other.leader);
         self.token_holder = self.token_holder.max(other.token_holder);
         self.pause = self.pause.max(other.pause);
-        self.deleted_ms = self.deleted_ms.max(other.deleted_ms);
+        self.deleted_cluster_ms = self.deleted_cluster_ms.max(other.deleted_cluster_ms);
         let mut news =
             News { done: other.done.without(&self.done), has_header: header(self) != before, ..News::default() };
         self.done.add(&news.done);
@@ -145,21 +146,21 @@ impl Summary {
             let own = self.groups.entry(name.clone()).or_default();
             // A removal carries the time of the creation that it has seen, and ends the creations up to that time. A
             // later creation survives. The wall clocks order creations that did not know of each other.
-            if own.is_present() && own.created_ms <= theirs.removed_ms {
+            if own.is_present() && own.created_cluster_ms <= theirs.removed_cluster_ms {
                 own.remove();
                 news.removed.push(name.clone());
             }
-            own.removed_ms = own.removed_ms.max(theirs.removed_ms);
+            own.removed_cluster_ms = own.removed_cluster_ms.max(theirs.removed_cluster_ms);
             // Concurrent creations become one group with the later options. The bytes break a tie the same way
             // everywhere.
-            if (theirs.created_ms, &theirs.options) > (own.created_ms, &own.options) {
-                own.created_ms = theirs.created_ms;
+            if (theirs.created_cluster_ms, &theirs.options) > (own.created_cluster_ms, &own.options) {
+                own.created_cluster_ms = theirs.created_cluster_ms;
                 own.options = theirs.options.clone();
                 news.has_header |= own.is_present();
             }
             let done = theirs.done.without(&own.done).without(&self.done);
             // The progress of a removed group must not count for a new group with the same name.
-            if theirs.created_ms > own.removed_ms && !done.is_empty() {
+            if theirs.created_cluster_ms > own.removed_cluster_ms && !done.is_empty() {
                 own.done.add(&done);
                 news.done_by.push((name.clone(), done));
             }

@@ -8,7 +8,7 @@ pub mod last_values;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer_core::message::Message;
+use primer_core::{message::Message, time::ClusterTime};
 
 use crate::{
     id::Stamp,
@@ -34,19 +34,18 @@ impl Replacement<'_> {
     /// Returns true if the two sides of the healing partition have retained different values.
     #[must_use]
     pub fn is_conflict(&self, now_ms: u64, membership: &Membership) -> bool {
-        let is_of_partition = |stamp: Stamp| membership.is_of_partition(now_ms, stamp.unix_ms);
+        let is_of_partition = |stamp: Stamp| membership.is_of_partition(now_ms, stamp.time);
         self.before.is_some_and(|before| before.payload() != self.message.payload())
             && self.stamp_before.is_some_and(|before| !before.is_by(self.stamp.node) && is_of_partition(before))
             && is_of_partition(self.stamp)
     }
 
-    /// Returns true if the row has waited for the end of a cut, for a third node, or for the local disk. `cluster_ms`
-    /// is the present cluster time.
+    /// Returns true if the row has waited for the end of a cut, for a third node, or for the local disk.
     #[must_use]
-    pub fn is_late(&self, now_ms: u64, cluster_ms: u64, membership: &Membership) -> bool {
+    pub fn is_late(&self, now_ms: u64, now: ClusterTime, membership: &Membership) -> bool {
         // The first rows after a cut come even before their node is in the view again.
         let is_from_absent_node = membership.sessions().nodes.iter().all(|one| !self.stamp.is_by(one.node));
-        let is_old = cluster_ms > self.stamp.unix_ms.saturating_add(QUIET_MS);
+        let is_old = now > self.stamp.time.plus_ms(QUIET_MS);
         is_from_absent_node || is_old || membership.is_healing(now_ms)
     }
 

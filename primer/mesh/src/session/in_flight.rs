@@ -13,12 +13,12 @@
 //!   connection has begun without the exchanges that the follower had stored before its restart, or has got from a
 //!   leader that may be gone.
 //!
-//! The host keeps the exchanges of the client's last connection at this node. The parameter `served_ms` is the claim of
+//! The host keeps the exchanges of the client's last connection at this node. The parameter `served` is the claim of
 //! that connection, or 0 if there was none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer_core::time::SteadyTime;
+use primer_core::time::{ClusterTime, SteadyTime};
 
 use super::{
     MessageId, Replica,
@@ -53,7 +53,7 @@ pub struct ExchangeReplica {
 /// follower may be outdated too, so each higher version is taken.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Restored {
-    claim_ms: u64,
+    claim: ClusterTime,
     /// Highest version that the disk or a report has brought.
     version: u64,
 }
@@ -74,13 +74,13 @@ impl ExchangeReplica {
     /// Creates the replica from a disk whose last commit was at `stored_at`. `stored` is the last value of
     /// [`Learned::Store`].
     #[must_use]
-    pub fn restore(served_ms: u64, stored_at: SteadyTime, stored: Option<Exchanges>) -> Self {
+    pub fn restore(served: ClusterTime, stored_at: SteadyTime, stored: Option<Exchanges>) -> Self {
         // The last report of that millisecond may not have reached the disk.
         let version = version_at(stored_at).saturating_sub(1);
-        let restored = (served_ms > 0).then_some(Restored { claim_ms: served_ms, version });
+        let restored = (served != ClusterTime::ZERO).then_some(Restored { claim: served, version });
         let mut replica = Self { restored, is_later_in_doubt: true, ..Self::default() };
         match stored {
-            Some(later) if later.claim_ms > served_ms => replica.later = Some(Box::new(later)),
+            Some(later) if later.claim() > served => replica.later = Some(Box::new(later)),
             adopted => replica.resume(adopted.unwrap_or_default()),
         }
         replica
@@ -93,15 +93,20 @@ impl ExchangeReplica {
     }
 
     /// Returns the latest known exchanges for a report. `open` are the local ones, with their orphans.
-    pub fn report(&mut self, served_ms: u64, now: SteadyTime, open: Exchanges) -> Option<Exchanges> {
-        if self.later.is_some() || served_ms == 0 {
+    pub fn report(&mut self, served: ClusterTime, now: SteadyTime, open: Exchanges) -> Option<Exchanges> {
+        if self.later.is_some() || served == ClusterTime::ZERO {
             return self.later.as_deref().map(|later| Exchanges { orphans: open.orphans, ..later.clone() });
         }
         self.version = match self.restored {
-            Some(restored) if restored.claim_ms == served_ms => restored.version,
+            Some(restored) if restored.claim == served => restored.version,
             _ => (self.version + 1).max(version_at(now)),
         };
-        Some(Exchanges { claim_ms: served_ms, version: self.version, settled: self.settled.clone(), ..open })
+        Some(Exchanges {
+            claim_cluster_ms: served.as_ms(),
+            version: self.version,
+            settled: self.settled.clone(),
+            ..open
+        })
     }
 
     /// Records that the leader of the known exchanges may be gone. The host calls this before [`learn`](Self::learn) if
@@ -111,24 +116,24 @@ impl ExchangeReplica {
     }
 
     /// Handles the exchanges in the report of another node.
-    pub fn learn(&mut self, served_ms: u64, new: Exchanges) -> Learned<'_> {
+    pub fn learn(&mut self, served: ClusterTime, new: Exchanges) -> Learned<'_> {
         if let Some(restored) = &mut self.restored
-            && restored.claim_ms == new.claim_ms
+            && restored.claim == new.claim()
             && restored.version < new.version
         {
             restored.version = new.version;
             return Learned::Own(new);
         }
         let known = self.later.as_deref();
-        let is_known = known.is_some_and(|known| (known.claim_ms, known.version) >= (new.claim_ms, new.version));
-        if is_known || new.claim_ms <= served_ms {
+        let is_known = known.is_some_and(|known| (known.claim(), known.version) >= (new.claim(), new.version));
+        if is_known || new.claim() <= served {
             return Learned::Nothing;
         }
         // Exchanges at QoS 1 change with each message, and their loss costs only a repetition.
-        let replaces_stored = known.is_none_or(|known| known.claim_ms != new.claim_ms || known.has_exactly_once());
+        let replaces_stored = known.is_none_or(|known| known.claim() != new.claim() || known.has_exactly_once());
         let must_store = replaces_stored || new.has_exactly_once();
         let was_in_doubt = std::mem::take(&mut self.is_later_in_doubt);
-        if let Some(earlier) = known.filter(|known| was_in_doubt && known.claim_ms != new.claim_ms) {
+        if let Some(earlier) = known.filter(|known| was_in_doubt && known.claim() != new.claim()) {
             self.left_behind.extend(not_taken_over(earlier, &new));
         }
         let later = self.later.insert(Box::new(new));
@@ -313,29 +318,32 @@ fn checksum(ids: &[u32]) -> u32 {
 mod tests {
     use super::*;
 
-    fn released(claim_ms: u64, version: u64, packet_id: u32) -> Exchanges {
-        Exchanges { claim_ms, version, released: vec![packet_id], ..Exchanges::default() }
+    const SERVED: ClusterTime = ClusterTime::from_ms(5);
+
+    fn released(claim_cluster_ms: u64, version: u64, packet_id: u32) -> Exchanges {
+        Exchanges { claim_cluster_ms, version, released: vec![packet_id], ..Exchanges::default() }
     }
 
     #[test]
     fn the_later_claim_wins_and_then_the_higher_version() {
         let mut follower = ExchangeReplica::default();
-        for (claim_ms, version, wins) in [(5, 9, false), (7, 3, true), (7, 2, false), (6, 9, false), (8, 1, true)] {
-            let is_stored = matches!(follower.learn(5, released(claim_ms, version, 1)), Learned::Store(_));
-            assert_eq!(is_stored, wins, "claim {claim_ms}, version {version}");
+        for (claim, version, wins) in [(5, 9, false), (7, 3, true), (7, 2, false), (6, 9, false), (8, 1, true)] {
+            let is_stored = matches!(follower.learn(SERVED, released(claim, version, 1)), Learned::Store(_));
+            assert_eq!(is_stored, wins, "claim {claim}, version {version}");
         }
     }
 
     #[test]
     fn a_restored_leader_takes_each_higher_version_of_its_own_claim_and_overrides_none() {
-        let mut leader = ExchangeReplica::restore(5, SteadyTime::from_ms(100), None);
+        let mut leader = ExchangeReplica::restore(SERVED, SteadyTime::from_ms(100), None);
         let [before, former, present] =
             [99, 101, 102].map(SteadyTime::from_ms).map(|time| released(5, version_at(time), 1));
-        assert_eq!(leader.learn(5, before), Learned::Nothing);
-        assert_eq!(leader.learn(5, former.clone()), Learned::Own(former));
-        assert!(leader.report(5, SteadyTime::from_ms(200), Exchanges::default()).unwrap().version < present.version);
-        assert_eq!(leader.learn(5, present.clone()), Learned::Own(present.clone()));
-        assert_eq!(leader.learn(5, present), Learned::Nothing);
+        assert_eq!(leader.learn(SERVED, before), Learned::Nothing);
+        assert_eq!(leader.learn(SERVED, former.clone()), Learned::Own(former));
+        let report = leader.report(SERVED, SteadyTime::from_ms(200), Exchanges::default()).unwrap();
+        assert!(report.version < present.version);
+        assert_eq!(leader.learn(SERVED, present.clone()), Learned::Own(present.clone()));
+        assert_eq!(leader.learn(SERVED, present), Learned::Nothing);
     }
 
     #[test]
@@ -347,7 +355,8 @@ mod tests {
             leader.add_orphans(former.check_orphans(&open).unwrap());
             assert_eq!(leader.settle_orphans(true), expected);
         }
-        former.learn(1, leader.report(2, SteadyTime::from_ms(100), Exchanges::default()).unwrap());
+        let report = leader.report(ClusterTime::from_ms(2), SteadyTime::from_ms(100), Exchanges::default()).unwrap();
+        former.learn(ClusterTime::from_ms(1), report);
         assert_eq!(former.check_orphans(&open), None);
     }
 }

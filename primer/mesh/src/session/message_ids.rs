@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use primer_core::time::ClusterTime;
+
 use crate::{id::NodeId, run_map::Consecutive};
 
 /// Bits of a writer ID that tell its node.
@@ -16,8 +18,8 @@ const NODE_BITS: u64 = 0x3FF << 22;
 /// The node's bits serve only the order of messages. In rare cases they fit a second node. A message then waits
 /// longer than necessary, or a queue keeps one copy more.
 #[must_use]
-pub const fn new_writer(cluster_ms: u64, node: NodeId, random: u64) -> u64 {
-    let seconds = cluster_ms >> 10;
+pub const fn new_writer(now: ClusterTime, node: NodeId, random: u64) -> u64 {
+    let seconds = now.as_ms() >> 10;
     let random_bits = random >> 42;
     (seconds << 32) | node_bits(node) | random_bits
 }

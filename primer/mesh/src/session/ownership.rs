@@ -9,6 +9,8 @@ mod tests;
 
 use std::cmp::Ordering;
 
+use primer_core::time::ClusterTime;
+
 use super::{View, claim, wire::SessionRow};
 use crate::id::{NodeId, Stamp};
 
@@ -143,12 +145,12 @@ impl Ownership {
     }
 
     /// Begins a move to the local node for a CONNECT, and returns true if the host has to claim the session. No move is
-    /// needed if this node has served the row's claim: `served_ms` is the time of the last claim that it has served.
+    /// needed if this node has served the row's claim: `served` is the time of the last claim that it has served.
     ///
     /// A claim needs no consent: any node may become the leader, also in a partition, because replicas merge in any
     /// order. Of two concurrent claims the higher one wins, and the other node closes its connection.
-    pub fn begin_move(&mut self, row: &SessionRow, stamp: Stamp, served_ms: u64) -> bool {
-        let is_here = row.leader == self.own.0 && claim::is_by(stamp, self.own) && served_ms == stamp.unix_ms;
+    pub fn begin_move(&mut self, row: &SessionRow, stamp: Stamp, served: ClusterTime) -> bool {
+        let is_here = row.leader == self.own.0 && claim::is_by(stamp, self.own) && served == stamp.time;
         let must_claim = !is_here && self.moving.is_none();
         if must_claim {
             self.moving = Some(Moving::Claiming);
@@ -252,9 +254,9 @@ pub fn continues(row: Option<&SessionRow>, epoch: u64) -> bool {
 #[must_use]
 pub fn first_epoch(claim: Stamp, is_clean_start: bool, before: Option<&(Option<SessionRow>, Stamp)>) -> u64 {
     match before {
-        _ if is_clean_start => claim.unix_ms,
+        _ if is_clean_start => claim.time.as_ms(),
         Some((Some(row), _)) if row.is_persistent => row.epoch,
-        Some((_, ended)) => ended.unix_ms.saturating_add(1),
+        Some((_, ended)) => ended.time.plus_ms(1).as_ms(),
         None => 0,
     }
 }
@@ -276,7 +278,7 @@ pub fn must_record(
     row: Option<(Option<&[u8]>, Stamp)>,
     is_whole: impl FnOnce() -> bool,
 ) -> bool {
-    let is_recent = row.is_some_and(|(_, stamp)| stamp.unix_ms >= now.unix_ms);
+    let is_recent = row.is_some_and(|(_, stamp)| stamp.time >= now.time);
     row.and_then(|(known, _)| known) != value || !(is_recent || is_whole())
 }
 

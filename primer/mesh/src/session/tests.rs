@@ -1,3 +1,4 @@
+use primer_core::time::ClusterTime;
 use proptest::prelude::*;
 
 use super::{
@@ -102,7 +103,7 @@ fn a_message_waits_for_older_ones_even_at_the_end_of_a_search() {
 
 /// Returns a message that was published at `OTHER`.
 fn of_other(number: u64) -> MessageId {
-    MessageId { writer: new_writer(5_000, OTHER, 0), number }
+    MessageId { writer: new_writer(ClusterTime::from_ms(5_000), OTHER, 0), number }
 }
 
 /// Returns the view while `OTHER` is silent.

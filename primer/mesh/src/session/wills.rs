@@ -100,16 +100,21 @@ pub fn moves_along(now_ms: u64, row: &SessionRow, delay_s: u32, ownership: &Owne
 
 #[cfg(test)]
 mod tests {
+    use primer_core::time::ClusterTime;
+
     use super::*;
 
     #[test]
     fn a_successor_that_releases_a_will_loses_against_a_leader_that_has_taken_its_row_back() {
         let [leader, successor] = [NodeId(1 << 32), NodeId(2 << 32)];
-        let kept = claim::of(Stamp { unix_ms: 5, node: leader });
+        let kept = claim::of(Stamp { time: ClusterTime::from_ms(5), node: leader });
         let taken_back = claim::revise(kept, leader);
         let row = SessionRow { leader: leader.0, ..SessionRow::default() };
         let Release::Delete(revised) = Release::of(successor, &row, taken_back, kept) else { panic!("no deletion") };
         assert!(claim::revise(revised, successor) < taken_back);
-        assert_eq!(Release::of(successor, &row, Stamp { unix_ms: 6, ..kept }, kept), Release::Nothing);
+        assert_eq!(
+            Release::of(successor, &row, Stamp { time: ClusterTime::from_ms(6), ..kept }, kept),
+            Release::Nothing
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Data about sessions as it travels between nodes, in the encoding of Protocol Buffers. `docs/protocol.md` says in
 //! which frames and rows.
 
-use primer_core::row::Reader;
+use primer_core::{row::Reader, time::ClusterTime};
 use prost::{
     DecodeError,
     bytes::{Buf, BufMut},
@@ -186,7 +186,7 @@ pub struct Runs {
 pub struct Exchanges {
     /// Time of the claim of the connection.
     #[prost(uint64, tag = "1")]
-    pub claim_ms: u64,
+    pub claim_cluster_ms: u64,
     /// Number rising with each change.
     #[prost(uint64, tag = "2")]
     pub version: u64,
@@ -286,6 +286,12 @@ impl SessionReport {
 }
 
 impl Exchanges {
+    /// Returns the time of the claim of the connection.
+    #[must_use]
+    pub const fn claim(&self) -> ClusterTime {
+        ClusterTime::from_ms(self.claim_cluster_ms)
+    }
+
     /// Returns true if any exchange has QoS 2.
     #[must_use]
     pub fn has_exactly_once(&self) -> bool {

@@ -15,7 +15,7 @@ const OWN_STEP: u64 = 256;
 /// Returns the claim to which a stamp belongs.
 #[must_use]
 pub const fn of(stamp: Stamp) -> Stamp {
-    Stamp { unix_ms: stamp.unix_ms, node: NodeId(stamp.node.0 & !REVISION) }
+    Stamp { time: stamp.time, node: NodeId(stamp.node.0 & !REVISION) }
 }
 
 /// Returns true if `node` has made the claim.
@@ -32,20 +32,22 @@ pub const fn is_by(stamp: Stamp, node: NodeId) -> bool {
 #[must_use]
 pub fn revise(stamp: Stamp, node: NodeId) -> Stamp {
     let revision = (stamp.node.0 & REVISION) + if is_by(stamp, node) { OWN_STEP } else { 1 };
-    Stamp { unix_ms: stamp.unix_ms, node: NodeId(of(stamp).node.0 | revision.min(REVISION)) }
+    Stamp { time: stamp.time, node: NodeId(of(stamp).node.0 | revision.min(REVISION)) }
 }
 
 #[cfg(test)]
 mod tests {
+    use primer_core::time::ClusterTime;
+
     use super::*;
 
     #[test]
     fn the_leader_overrules_its_successor_and_a_later_claim_overrules_both() {
         let leader = NodeId(u64::MAX);
         let successor = NodeId(7);
-        let claim = of(Stamp { unix_ms: 5, node: leader });
+        let claim = of(Stamp { time: ClusterTime::from_ms(5), node: leader });
         let presumed = revise(revise(claim, successor), successor);
-        let later = of(Stamp { unix_ms: 6, node: successor });
+        let later = of(Stamp { time: ClusterTime::from_ms(6), node: successor });
         assert!([claim, presumed, revise(claim, leader), later].is_sorted_by(|a, b| a < b));
         assert_eq!((of(presumed), of(revise(presumed, leader))), (claim, claim));
     }

@@ -32,6 +32,8 @@ use std::{
     sync::Arc,
 };
 
+use primer_core::time::ClusterTime;
+
 use self::{deletions::Deletions, index::RowIndex, writer_history::History};
 pub use self::{
     row::{Row, RowValue},
@@ -40,13 +42,13 @@ pub use self::{
 use crate::{
     id::{Mark, NodeId, Origin, Stamp},
     limits::{
-        DELETION_BYTES_MAX, DELETIONS_KEPT_MS, DELETIONS_SPARE_PART, DIFFERENCE_BYTES_MAX, RESTAMPED_LAG_MS_MIN,
-        ROWS_PER_DIFFERENCE_MAX, STAMP_LEAD_MS, TIME_MS_MAX, TIME_STEPS_MAX, TIME_TOLERANCE_MS,
+        CLUSTER_TIME_MAX, DELETION_BYTES_MAX, DELETIONS_KEPT_MS, DELETIONS_SPARE_PART, DIFFERENCE_BYTES_MAX,
+        RESTAMPED_LAG_MS_MIN, ROWS_PER_DIFFERENCE_MAX, STAMP_LEAD_MS, TIME_STEPS_MAX, TIME_TOLERANCE_MS,
     },
 };
 
 /// Highest time of a value from before the cluster.
-const FIRST_MS: u64 = 1;
+const FIRST_TIME: ClusterTime = ClusterTime::from_ms(1);
 
 /// Numbers up to which all rows were seen, by origin.
 pub type Seen = BTreeMap<Origin, u64>;
@@ -101,7 +103,7 @@ pub struct Difference<V> {
     /// Highest numbers of the deletions that the sender has forgotten.
     pub forgotten: Seen,
     /// Highest time of a deletion that the sender has forgotten; 0 if `has_more` is true.
-    pub forgotten_ms: u64,
+    pub forgotten_until: ClusterTime,
     /// Marks of all rows of the sender, if the receiver may have missed a forgotten deletion.
     pub list: Option<List>,
     /// History of the sender; empty if `has_more` is true.
@@ -118,7 +120,7 @@ pub struct List {
     /// Numbers up to which the feed has seen all rows.
     pub seen: Seen,
     /// Highest time of a forgotten deletion.
-    pub forgotten_ms: u64,
+    pub forgotten_until: ClusterTime,
 }
 
 /// Result of applying rows of other nodes.
@@ -139,11 +141,11 @@ pub struct Feed<V> {
     rows: RowIndex<V>,
     known: Known,
     /// Highest time of a forgotten deletion.
-    forgotten_ms: u64,
+    forgotten_until: ClusterTime,
     /// Lead of the cluster time over the time of the host.
     lead_ms: u64,
     /// Time that each new stamp exceeds.
-    observed_ms: u64,
+    observed: ClusterTime,
     restamping: Restamping,
     deletions: Deletions,
     deletion_bytes_max: usize,
@@ -160,9 +162,9 @@ impl<V: RowValue> Feed<V> {
             origin,
             rows: RowIndex::new(),
             known: Known::default(),
-            forgotten_ms: 0,
+            forgotten_until: ClusterTime::ZERO,
             lead_ms: 0,
-            observed_ms: FIRST_MS,
+            observed: FIRST_TIME,
             restamping: Restamping::default(),
             deletions: Deletions::default(),
             deletion_bytes_max: DELETION_BYTES_MAX,
@@ -191,11 +193,11 @@ impl<V: RowValue> Feed<V> {
     /// Records that the host has written all rows of its store. Other nodes may know that some of them were deleted.
     pub fn end_restoring(&mut self, now_ms: u64) {
         let own = self.rows.iter().filter(|row| claim::is_by(row.stamp, self.origin.node));
-        let stored_ms = own.map(|row| row.stamp.unix_ms).fold(self.time_ms(now_ms), u64::max);
-        self.restamping.stored_ms = stored_ms;
+        let stored_until = own.map(|row| row.stamp.time).fold(self.time(now_ms), ClusterTime::max);
+        self.restamping.stored_until = stored_until;
         // The stored time can be a second older than the stored rows. A new row must not pass for one of these.
-        self.advance(now_ms, stored_ms);
-        self.observed_ms = self.observed_ms.max(stored_ms.min(TIME_MS_MAX));
+        self.advance(now_ms, stored_until);
+        self.observed = self.observed.max(stored_until.min(CLUSTER_TIME_MAX));
         let restored = self.rows.iter().filter(|row| V::is_restored_first(&row.key));
         restored.for_each(|row| self.history.handle_restored(row.stamp));
     }
@@ -249,33 +251,33 @@ impl<V: RowValue> Feed<V> {
         Some(self.add(now_ms, stamp, key, value))
     }
 
-    /// Returns the cluster time, in milliseconds: the monotonic time of the host, plus a lead that only grows.
+    /// Returns the cluster time: the monotonic time of the host, plus a lead that only grows.
     ///
     /// The cluster time follows no wall clock and no number of writes. Two nodes that have met therefore keep the same
     /// time while a cut separates them, and the later of two writes wins the merge.
     #[must_use]
-    pub const fn time_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_add(self.lead_ms)
+    pub const fn time(&self, now_ms: u64) -> ClusterTime {
+        ClusterTime::from_ms(now_ms).plus_ms(self.lead_ms)
     }
 
     /// Moves the cluster time forward to that of another node.
-    pub fn advance(&mut self, now_ms: u64, time_ms: u64) {
-        if time_ms > self.time_ms(now_ms).saturating_add(TIME_TOLERANCE_MS) && time_ms <= TIME_MS_MAX {
-            self.lead_ms = time_ms - now_ms;
+    pub fn advance(&mut self, now_ms: u64, time: ClusterTime) {
+        if time > self.time(now_ms).plus_ms(TIME_TOLERANCE_MS) && time <= CLUSTER_TIME_MAX {
+            self.lead_ms = lead_ms(time, now_ms);
         }
     }
 
     /// Makes all later stamps of this feed later than `stamp`, whatever their keys.
     pub fn observe(&mut self, now_ms: u64, stamp: Stamp) {
-        self.observed_ms = self.observed_ms.max(stamp.unix_ms.min(TIME_MS_MAX));
+        self.observed = self.observed.max(stamp.time.min(CLUSTER_TIME_MAX));
         self.follow(now_ms, stamp);
     }
 
     /// Returns the stamp of this moment.
     #[must_use]
     pub fn stamp(&self, now_ms: u64) -> Stamp {
-        let floor_ms = self.observed_ms.max(self.forgotten_ms).saturating_add(1);
-        Stamp { unix_ms: self.time_ms(now_ms).max(floor_ms), node: self.origin.node }
+        let floor = self.observed.max(self.forgotten_until).plus_ms(1);
+        Stamp { time: self.time(now_ms).max(floor), node: self.origin.node }
     }
 
     /// Returns the stamp for a new value of a key, which replaces the present row.
@@ -287,9 +289,9 @@ impl<V: RowValue> Feed<V> {
 
     /// Catches up with a stamp that is far ahead. Such a stamp is from a store.
     fn follow(&mut self, now_ms: u64, stamp: Stamp) {
-        if stamp.unix_ms > self.time_ms(now_ms).saturating_add(STAMP_LEAD_MS) {
-            self.advance(now_ms, stamp.unix_ms);
-            self.restamping.stored_ms = self.restamping.stored_ms.max(stamp.unix_ms);
+        if stamp.time > self.time(now_ms).plus_ms(STAMP_LEAD_MS) {
+            self.advance(now_ms, stamp.time);
+            self.restamping.stored_until = self.restamping.stored_until.max(stamp.time);
         }
     }
 
@@ -307,9 +309,9 @@ impl<V: RowValue> Feed<V> {
     /// Records a row whose origin has no earlier row that the feed has missed.
     fn note_in_turn(&mut self, now_ms: u64, row: &Row<V>) {
         // The next rows of a writer can be older than a stamp that is ahead of the time.
-        let unix_ms = row.stamp.unix_ms.min(self.time_ms(now_ms).saturating_add(TIME_TOLERANCE_MS));
+        let time = row.stamp.time.min(self.time(now_ms).plus_ms(TIME_TOLERANCE_MS));
         if V::is_restored_first(&row.key) && claim::is_by(row.stamp, row.mark.origin.node) {
-            self.history.handle_row(Stamp { unix_ms, ..row.stamp });
+            self.history.handle_row(Stamp { time, ..row.stamp });
         }
     }
 
@@ -362,18 +364,19 @@ impl<V: RowValue> Feed<V> {
         let list = needs_list.then(|| List {
             marks: self.rows.marks().collect(),
             seen: self.known.seen.clone(),
-            forgotten_ms: self.forgotten_ms,
+            forgotten_until: self.forgotten_until,
         });
-        let (forgotten_ms, writers) =
-            if has_more { Default::default() } else { (self.forgotten_ms, self.history.writers()) };
+        let (forgotten_until, writers) =
+            if has_more { Default::default() } else { (self.forgotten_until, self.history.writers()) };
         let forgotten = self.known.forgotten.clone();
         let restored = self.history.restored.clone();
-        Difference { rows, seen, has_more, forgotten, forgotten_ms, list, writers, restored }
+        Difference { rows, seen, has_more, forgotten, forgotten_until, list, writers, restored }
     }
 
     /// Applies the difference that another feed has sent. The result has a gap until the last part of the difference.
     pub fn apply(&mut self, now_ms: u64, difference: Difference<V>) -> Merged<V> {
-        let Difference { rows, mut seen, has_more, mut forgotten, forgotten_ms, list, writers, restored } = difference;
+        let Difference { rows, mut seen, has_more, mut forgotten, forgotten_until, list, writers, restored } =
+            difference;
         let mut merged = self.take_all(now_ms, &rows, &restored);
         self.history.handle_all_rows(&writers);
         if let Some(list) = list {
@@ -384,7 +387,7 @@ impl<V: RowValue> Feed<V> {
         forgotten.remove(&self.origin);
         raise(&mut self.known.seen, seen);
         raise(&mut self.known.forgotten, forgotten);
-        self.forgotten_ms = forgotten_ms.max(self.forgotten_ms);
+        self.forgotten_until = forgotten_until.max(self.forgotten_until);
         Merged { has_gap: has_more, ..merged }
     }
 
@@ -402,8 +405,8 @@ impl<V: RowValue> Feed<V> {
         // Rows that the sender has not seen may be older than a forgotten deletion. It judges restored rows by itself.
         let unknown = unknown.iter().filter_map(|mark| self.rows.get_by_mark(mark).cloned());
         for row in unknown.filter(|row| !self.history.is_restored(row.stamp)).collect::<Vec<_>>() {
-            if row.may_be_written_again() && row.stamp.unix_ms <= theirs.forgotten_ms {
-                let stamp = self.stamp_after(theirs.forgotten_ms);
+            if row.may_be_written_again() && row.stamp.time <= theirs.forgotten_until {
+                let stamp = self.stamp_after(theirs.forgotten_until);
                 merged.written.push(self.add(now_ms, stamp, &row.key, row.value.clone()));
             }
         }
@@ -422,11 +425,11 @@ impl<V: RowValue> Feed<V> {
         if let Some(row) = row.as_ref().filter(|row| V::is_restored_first(&row.key)) {
             self.history.handle_forgotten(row.stamp);
         }
-        self.forgotten_ms = row.map_or(0, |row| row.stamp.unix_ms).max(self.forgotten_ms);
+        self.forgotten_until = row.map_or(ClusterTime::ZERO, |row| row.stamp.time).max(self.forgotten_until);
     }
 
-    const fn stamp_after(&self, unix_ms: u64) -> Stamp {
-        Stamp { unix_ms: unix_ms.saturating_add(1), node: self.origin.node }
+    const fn stamp_after(&self, time: ClusterTime) -> Stamp {
+        Stamp { time: time.plus_ms(1), node: self.origin.node }
     }
 
     /// Returns the value of a key.
@@ -481,7 +484,7 @@ impl<V: RowValue> Feed<V> {
                 continue;
             }
             // A node gives the first stamp to whatever it finds in its configuration, also at a later start.
-            let may_be_new = row.stamp.unix_ms <= FIRST_MS && row.stamp.is_by(row.mark.origin.node);
+            let may_be_new = row.stamp.time <= FIRST_TIME && row.stamp.is_by(row.mark.origin.node);
             let is_missed = is_absent && V::is_restored_first(&row.key);
             if is_missed && !may_be_new && self.history.was_deleted(row.stamp, restored) {
                 written.push(self.add(now_ms, row.stamp.after(row.stamp), &row.key, None));
@@ -489,8 +492,8 @@ impl<V: RowValue> Feed<V> {
             }
             changed.push(Arc::clone(row));
             // The row may be older than a forgotten deletion.
-            if is_absent && row.may_be_written_again() && row.stamp.unix_ms <= self.forgotten_ms {
-                let stamp = self.stamp_after(self.forgotten_ms);
+            if is_absent && row.may_be_written_again() && row.stamp.time <= self.forgotten_until {
+                let stamp = self.stamp_after(self.forgotten_until);
                 written.push(self.add(now_ms, stamp, &row.key, row.value.clone()));
             }
         }
@@ -528,7 +531,7 @@ impl<V: RowValue> Feed<V> {
             .as_ref()
             .is_some_and(|replaced| replaced.stamp == row.stamp && replaced.value.is_some() == row.value.is_some());
         if row.value.is_none() {
-            let age_ms = if replaced.is_some() { 0 } else { self.time_ms(now_ms).saturating_sub(row.stamp.unix_ms) };
+            let age_ms = if replaced.is_some() { 0 } else { self.time(now_ms).ms_since(row.stamp.time) };
             let due_ms = was_due_ms.filter(|_| is_repeated).unwrap_or(due_ms(now_ms, age_ms));
             self.deletions.insert(row.table(), &row.key, row.mark, due_ms);
         }
@@ -590,9 +593,9 @@ impl<V: RowValue> Feed<V> {
 /// The local wall clock moves no row. When it jumps, nobody knows whether it was wrong before or is wrong now.
 impl<V: RowValue> Feed<V> {
     /// Moves the cluster time forward like [`advance`](Self::advance), before another node has told its time.
-    pub fn advance_alone(&mut self, now_ms: u64, time_ms: u64) {
+    pub fn advance_alone(&mut self, now_ms: u64, time: ClusterTime) {
         let step = Step { written: self.written(), lead_ms: self.lead_ms };
-        self.advance(now_ms, time_ms);
+        self.advance(now_ms, time);
         let steps = &mut self.restamping.steps;
         if self.lead_ms >= step.lead_ms + RESTAMPED_LAG_MS_MIN && steps.len() < TIME_STEPS_MAX {
             steps.push(step);
@@ -601,10 +604,10 @@ impl<V: RowValue> Feed<V> {
 
     /// Takes the first time that another node tells, and dates the rows of this process by it. Returns the
     /// values with new stamps, which the host stores. Other nodes get them with their next difference.
-    pub fn learn_time(&mut self, now_ms: u64, time_ms: u64) -> Vec<Arc<Row<V>>> {
-        let their_lead_ms = if time_ms <= TIME_MS_MAX { time_ms.saturating_sub(now_ms) } else { 0 };
+    pub fn learn_time(&mut self, now_ms: u64, time: ClusterTime) -> Vec<Arc<Row<V>>> {
+        let their_lead_ms = if time <= CLUSTER_TIME_MAX { lead_ms(time, now_ms) } else { 0 };
         let own_lead_ms = self.lead_ms;
-        self.advance(now_ms, time_ms);
+        self.advance(now_ms, time);
         let steps = std::mem::take(&mut self.restamping.steps);
         let lag_of = |row: &Row<V>| {
             let next_step = steps.iter().find(|step| row.mark.number <= step.written);
@@ -632,15 +635,15 @@ impl<V: RowValue> Feed<V> {
             // A revision has the time of its claim, and not that of its writing.
             V::has_movable_claim(&row.key) && claim::is_by(row.stamp, node) && claim::of(row.stamp) == row.stamp
         };
-        is_own && row.mark.origin == self.origin && row.stamp.unix_ms > self.restamping.stored_ms
+        is_own && row.mark.origin == self.origin && row.stamp.time > self.restamping.stored_until
     }
 
-    /// Returns the stamp for a change that was due at `time_ms`, before the start of this process. The stamp replaces
+    /// Returns the stamp for a change that was due at `time`, before the start of this process. The stamp replaces
     /// the present row, and loses against what other nodes have written since.
     #[must_use]
-    pub fn past_stamp(&self, now_ms: u64, key: &[u8], time_ms: u64) -> Stamp {
-        let unix_ms = time_ms.min(self.restamping.stored_ms).min(self.time_ms(now_ms));
-        let stamp = Stamp { unix_ms, node: self.origin.node };
+    pub fn past_stamp(&self, now_ms: u64, key: &[u8], time: ClusterTime) -> Stamp {
+        let time = time.min(self.restamping.stored_until).min(self.time(now_ms));
+        let stamp = Stamp { time, node: self.origin.node };
         self.rows.get(key).map_or(stamp, |present| stamp.after(present.stamp))
     }
 
@@ -659,7 +662,7 @@ impl<V: RowValue> Feed<V> {
 #[derive(Debug, Clone)]
 struct Restamping {
     /// Highest time of a row from an earlier process; the maximum while the host restores.
-    stored_ms: u64,
+    stored_until: ClusterTime,
     /// Steps of the cluster time since the start, the oldest first.
     steps: Vec<Step>,
     done: Option<Restamped>,
@@ -667,7 +670,7 @@ struct Restamping {
 
 impl Default for Restamping {
     fn default() -> Self {
-        Self { stored_ms: u64::MAX, steps: Vec::new(), done: None }
+        Self { stored_until: ClusterTime::MAX, steps: Vec::new(), done: None }
     }
 }
 
@@ -687,6 +690,11 @@ struct Step {
     lead_ms: u64,
 }
 
+/// Returns the lead of a cluster time over the time of the host.
+const fn lead_ms(time: ClusterTime, now_ms: u64) -> u64 {
+    time.as_ms().saturating_sub(now_ms)
+}
+
 /// Returns the time at which a deletion of this age is forgotten.
 const fn due_ms(now_ms: u64, age_ms: u64) -> u64 {
     now_ms.saturating_add(DELETIONS_KEPT_MS.saturating_sub(age_ms))
@@ -701,7 +709,7 @@ fn raise(numbers: &mut Seen, others: impl IntoIterator<Item = (Origin, u64)>) {
 }
 
 const fn later(stamp: Stamp, lag_ms: u64) -> Stamp {
-    Stamp { unix_ms: stamp.unix_ms.saturating_add(lag_ms), ..stamp }
+    Stamp { time: stamp.time.plus_ms(lag_ms), ..stamp }
 }
 
 #[cfg(test)]

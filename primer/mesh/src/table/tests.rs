@@ -58,7 +58,7 @@ fn the_later_write_is_valid_whatever_the_clocks_say() {
 fn the_later_write_of_a_cut_wins_against_any_number_of_earlier_ones() {
     let mut feeds = feeds(2);
     let late_ms = 3_600_000; // lead of the first node's own time
-    feeds[1].advance(0, late_ms);
+    feeds[1].advance(0, ClusterTime::from_ms(late_ms));
     for value in 0..50_000 {
         feeds[0].write(late_ms + u64::from(value / 100), b"valve", value);
     }
@@ -185,14 +185,15 @@ fn a_restart_of_any_node_makes_no_deletion_younger_or_unsaved() {
         feed.forget_deletions(later_ms);
         assert_eq!(feed.take_unsaved(), []);
         feed.forget_deletions(DELETIONS_KEPT_MS);
-        let writer = SavedWriter { writer: 0, had_ms: stamp.unix_ms, forgotten_ms: stamp.unix_ms };
+        let writer =
+            SavedWriter { writer: 0, had_cluster_ms: stamp.time.as_ms(), forgotten_cluster_ms: stamp.time.as_ms() };
         assert_eq!(feed.take_unsaved(), [Unsaved::Writer(writer), Unsaved::Gone(Arc::clone(&key))]);
     }
 
     // A third node has learned of the deletion late, and still has it.
     let mut late = Feed::new(origin(3, 2));
     late.restore(DELETIONS_KEPT_MS, b"key", None, stamp, 0);
-    let now_ms = DELETIONS_KEPT_MS + stamp.unix_ms;
+    let now_ms = DELETIONS_KEPT_MS + stamp.time.as_ms();
     running.apply(now_ms, late.difference(running.known()));
     running.forget_deletions(now_ms);
     assert!(running.row(b"key").is_none());
@@ -310,7 +311,7 @@ fn rows_are_found_by_their_prefix() {
 fn shown(feeds: &[Feed<u32>]) -> String {
     let row = |row: &Row<u32>| {
         let Mark { origin, number } = row.mark;
-        format!(" {:?}={:?}@{}/{}.{number}", row.key, row.value, row.stamp.unix_ms, origin.node.0)
+        format!(" {:?}={:?}@{}/{}.{number}", row.key, row.value, row.stamp.time.as_ms(), origin.node.0)
     };
     let feed = |feed: &Feed<u32>| feed.rows.iter().map(|one| row(one)).collect::<String>();
     feeds.iter().map(|one| format!("\n{}:{}", one.origin.node.0, feed(one))).collect()
@@ -426,7 +427,7 @@ fn a_value_that_a_disk_has_lost_comes_back_from_a_node_that_has_missed_no_deleti
     feeds[0].write(100, b"deleted", 1);
     feeds[0].delete(200, b"deleted");
     exchange(&mut feeds, 0, 1, 200);
-    let writers = [SavedWriter { writer: 1, had_ms: 200, forgotten_ms: 200 }];
+    let writers = [SavedWriter { writer: 1, had_cluster_ms: 200, forgotten_cluster_ms: 200 }];
     let mut feeds = vec![restarted(&Feed::new(feeds[0].origin), &writers, 400), restarted(&feeds[1], &[], 400)];
     exchange(&mut feeds, 1, 0, 400);
     assert_eq!(feeds[0].get(b"lost"), Some(&1));
@@ -452,8 +453,8 @@ fn rows_from_before_the_time_was_known_move_with_it_and_stored_rows_stay() {
     let mut feed = restarted(&before, &[], 1_000);
     feed.write(1_500, b"new", 2);
     let under_way = feed.next_stamp(1_600, b"new");
-    feed.learn_time(1_600, 61_600);
-    let time_of = |feed: &Feed<u32>, key: &[u8]| feed.row(key).unwrap().stamp.unix_ms;
+    feed.learn_time(1_600, ClusterTime::from_ms(61_600));
+    let time_of = |feed: &Feed<u32>, key: &[u8]| feed.row(key).unwrap().stamp.time.as_ms();
     assert_eq!((time_of(&feed, b"stored"), time_of(&feed, b"new")), (1_000, 61_500));
     assert!(feed.write_at(1_600, b"new", Some(3), under_way).is_some());
     assert_eq!((feed.get(b"new"), time_of(&feed, b"new")), (Some(&3), 61_600));
@@ -465,10 +466,10 @@ fn a_step_of_the_own_clock_leaves_each_row_its_age() {
     for (their_ms, expected_ms) in [(2_000, 1_500), (62_000, 61_500)] {
         let mut feed = restarted(&Feed::new(origin(1, 1)), &[], 1_000);
         feed.write(1_500, b"early", 1);
-        feed.advance_alone(1_600, 61_600);
+        feed.advance_alone(1_600, ClusterTime::from_ms(61_600));
         feed.write(1_700, b"late", 2);
-        feed.learn_time(2_000, their_ms);
-        let times = [&b"early"[..], b"late"].map(|key| feed.row(key).unwrap().stamp.unix_ms);
+        feed.learn_time(2_000, ClusterTime::from_ms(their_ms));
+        let times = [&b"early"[..], b"late"].map(|key| feed.row(key).unwrap().stamp.time.as_ms());
         assert_eq!(times, [expected_ms, 61_700]);
     }
 }

@@ -9,13 +9,15 @@
 
 use std::collections::BTreeMap;
 
+use primer_core::time::ClusterTime;
+
 use crate::id::Stamp;
 
 /// Upper half of the identifier of the node in a stamp. The lower half also counts.
 pub type Writer = u32;
 
-/// Cluster times in milliseconds, by writer.
-pub type WriterTimes = BTreeMap<Writer, u64>;
+/// Times by writer.
+pub type WriterTimes = BTreeMap<Writer, ClusterTime>;
 
 /// History of one writer, as the host saves it and as other nodes get it.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -25,10 +27,20 @@ pub struct SavedWriter {
     pub writer: Writer,
     /// Time up to which the feed has had all rows of the writer.
     #[prost(uint64, tag = "2")]
-    pub had_ms: u64,
+    pub had_cluster_ms: u64,
     /// Time of the writer's latest deletion that the feed has forgotten.
     #[prost(uint64, tag = "3")]
-    pub forgotten_ms: u64,
+    pub forgotten_cluster_ms: u64,
+}
+
+impl SavedWriter {
+    const fn had(self) -> ClusterTime {
+        ClusterTime::from_ms(self.had_cluster_ms)
+    }
+
+    const fn forgotten(self) -> ClusterTime {
+        ClusterTime::from_ms(self.forgotten_cluster_ms)
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -45,35 +57,35 @@ pub(super) struct History {
 impl History {
     /// Records that the feed has all rows of a writer up to this one.
     pub(super) fn handle_row(&mut self, stamp: Stamp) {
-        raise(&mut self.had, writer(stamp), stamp.unix_ms);
+        raise(&mut self.had, writer(stamp), stamp.time);
     }
 
     /// Records that the feed has all rows of another feed, which has this history.
     pub(super) fn handle_all_rows(&mut self, theirs: &[SavedWriter]) {
-        for SavedWriter { writer, had_ms, forgotten_ms } in theirs.iter().copied() {
-            raise(&mut self.had, writer, had_ms);
+        for saved in theirs {
+            raise(&mut self.had, saved.writer, saved.had());
             // Until its restored rows are judged, the node still counts as one that has missed these deletions.
-            if self.restored.is_empty() && forgotten_ms > time_of(&self.forgotten, writer) {
-                raise(&mut self.forgotten, writer, forgotten_ms);
+            if self.restored.is_empty() && saved.forgotten() > time_of(&self.forgotten, saved.writer) {
+                raise(&mut self.forgotten, saved.writer, saved.forgotten());
                 self.is_unsaved = true;
             }
         }
     }
 
     pub(super) fn handle_forgotten(&mut self, deletion: Stamp) {
-        raise(&mut self.forgotten, writer(deletion), deletion.unix_ms);
+        raise(&mut self.forgotten, writer(deletion), deletion.time);
         self.is_unsaved = true;
     }
 
     /// Records a row that the start of the process has found.
     pub(super) fn handle_restored(&mut self, stamp: Stamp) {
-        raise(&mut self.restored, writer(stamp), stamp.unix_ms);
+        raise(&mut self.restored, writer(stamp), stamp.time);
     }
 
-    pub(super) fn restore(&mut self, SavedWriter { writer, had_ms, forgotten_ms }: SavedWriter) {
-        raise(&mut self.had, writer, had_ms);
-        raise(&mut self.forgotten, writer, forgotten_ms);
-        raise(&mut self.restored, writer, had_ms.max(forgotten_ms));
+    pub(super) fn restore(&mut self, saved: SavedWriter) {
+        raise(&mut self.had, saved.writer, saved.had());
+        raise(&mut self.forgotten, saved.writer, saved.forgotten());
+        raise(&mut self.restored, saved.writer, saved.had().max(saved.forgotten()));
     }
 
     /// Returns the entries for the store if a deletion was forgotten since the last call.
@@ -84,8 +96,8 @@ impl History {
     pub(super) fn writers(&self) -> Vec<SavedWriter> {
         let saved = |writer: &Writer| SavedWriter {
             writer: *writer,
-            had_ms: time_of(&self.had, *writer),
-            forgotten_ms: time_of(&self.forgotten, *writer),
+            had_cluster_ms: time_of(&self.had, *writer).as_ms(),
+            forgotten_cluster_ms: time_of(&self.forgotten, *writer).as_ms(),
         };
         self.had
             .keys()
@@ -101,8 +113,8 @@ impl History {
 
     /// Returns true if a value that the feed lacks was deleted. Its sender has started with the rows up to `restored`.
     pub(super) fn was_deleted(&self, stamp: Stamp, restored: &WriterTimes) -> bool {
-        let has_missed_deletion = self.forgotten.iter().any(|(writer, ms)| *ms > time_of(restored, *writer));
-        let may_be_forgotten = self.forgotten.values().any(|ms| *ms >= stamp.unix_ms);
+        let has_missed_deletion = self.forgotten.iter().any(|(writer, time)| *time > time_of(restored, *writer));
+        let may_be_forgotten = self.forgotten.values().any(|time| *time >= stamp.time);
         // A node that has started with an old time gives its new rows old stamps. They are not among the restored ones.
         covers(restored, stamp) && covers(&self.had, stamp) && has_missed_deletion && may_be_forgotten
     }
@@ -113,14 +125,14 @@ const fn writer(stamp: Stamp) -> Writer {
 }
 
 fn covers(times: &WriterTimes, stamp: Stamp) -> bool {
-    times.get(&writer(stamp)).is_some_and(|ms| stamp.unix_ms <= *ms)
+    times.get(&writer(stamp)).is_some_and(|time| stamp.time <= *time)
 }
 
-fn time_of(times: &WriterTimes, writer: Writer) -> u64 {
-    times.get(&writer).copied().unwrap_or(0)
+fn time_of(times: &WriterTimes, writer: Writer) -> ClusterTime {
+    times.get(&writer).copied().unwrap_or_default()
 }
 
-fn raise(times: &mut WriterTimes, writer: Writer, ms: u64) {
-    let known = times.entry(writer).or_insert(0);
-    *known = ms.max(*known);
+fn raise(times: &mut WriterTimes, writer: Writer, time: ClusterTime) {
+    let known = times.entry(writer).or_default();
+    *known = time.max(*known);
 }

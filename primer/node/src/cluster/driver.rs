@@ -69,7 +69,7 @@ pub(super) fn look_around(shared: &Arc<Shared>) {
     let clock = &shared.clock;
     shared.act_now(|endpoint, now_ms| {
         removed.into_iter().for_each(|node| endpoint.mesh.forget(now_ms, node));
-        endpoint.mesh.advance_alone(now_ms, clock.cluster_ms_by_wall_clock());
+        endpoint.mesh.advance_alone(now_ms, clock.cluster_time_by_wall_clock());
         shared.compare_clocks(endpoint, now_ms);
         endpoint.check_links(now_ms);
     });
@@ -80,7 +80,8 @@ pub(super) fn look_around(shared: &Arc<Shared>) {
 async fn follow_wall_clock(shared: &Arc<Shared>) {
     loop {
         sleep(Duration::from_millis(MESH_TICK_MS)).await;
-        shared.act_now(|endpoint, now_ms| endpoint.mesh.advance_alone(now_ms, shared.clock.cluster_ms_by_wall_clock()));
+        shared
+            .act_now(|endpoint, now_ms| endpoint.mesh.advance_alone(now_ms, shared.clock.cluster_time_by_wall_clock()));
     }
 }
 

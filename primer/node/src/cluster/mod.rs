@@ -31,7 +31,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use primer_core::{message::Message, scope::Scope};
+use primer_core::{message::Message, scope::Scope, time::ClusterTime};
 use primer_mesh::{
     channel::{CallReply, CallRequest, own_parcel},
     id::Origin,
@@ -656,9 +656,9 @@ impl Cluster {
     /// dates the will by the end of its last process, because the client may have gone on elsewhere.
     #[must_use]
     pub fn stored_will_stamp(&self, topic: &str) -> Stamp {
-        let ended_ms = self.0.clock.last_cluster_ms().map(|last_ms| last_ms + WILL_AFTER_COMMIT_MS);
-        let past = |ended_ms| self.0.endpoint.lock().mesh.past_stamp(self.0.now_ms(), &retained_key(topic), ended_ms);
-        ended_ms.and_then(past).unwrap_or_else(|| self.next_retained_stamp(topic))
+        let ended_at = self.0.clock.last_cluster_time().map(|last| last.plus_ms(WILL_AFTER_COMMIT_MS));
+        let past = |ended_at| self.0.endpoint.lock().mesh.past_stamp(self.0.now_ms(), &retained_key(topic), ended_at);
+        ended_at.and_then(past).unwrap_or_else(|| self.next_retained_stamp(topic))
     }
 
     /// Returns true if no member has been away of late. Only then may old deletions be forgotten.
@@ -673,7 +673,7 @@ impl Cluster {
     /// from before, that of the cluster's first node wins, and otherwise that of the higher node.
     #[must_use]
     pub fn first_stamp(&self) -> Stamp {
-        Stamp { unix_ms: u64::from(self.0.is_first), node: self.node() }
+        Stamp { time: ClusterTime::from_ms(self.0.is_first.into()), node: self.node() }
     }
 
     /// Replaces the retained message of a topic at all nodes. An empty payload deletes the message. Returns the
@@ -742,8 +742,8 @@ impl Cluster {
     #[must_use]
     pub fn next_claim(&self, key: &str) -> Stamp {
         let now = self.stamp();
-        let least_ms = self.session_row(key).map_or(0, |(_, last)| last.unix_ms.saturating_add(1));
-        claim::of(Stamp { unix_ms: now.unix_ms.max(least_ms), ..now })
+        let least = self.session_row(key).map_or(ClusterTime::ZERO, |(_, last)| last.time.plus_ms(1));
+        claim::of(Stamp { time: now.time.max(least), ..now })
     }
 
     /// Returns a row about a session, with its stamp; `None` in place of the value after a deletion.
@@ -768,7 +768,7 @@ impl Shared {
         transport: Arc<dyn Transport>,
         host: Box<dyn Host>,
     ) -> Self {
-        let base_ms = clock.cluster_ms().saturating_sub(clock.now_ms());
+        let base_ms = clock.cluster_time().minus_ms(clock.now_ms()).as_ms();
         let ClusterOptions { name, zone, addresses, seeds, is_first, is_witness, has_five_voters, .. } = options;
         let view = SharedView::new(Membership::new(transport.node(), options.redundancy.copies));
         let own_name = Box::from(name.as_str());
@@ -841,7 +841,7 @@ impl Shared {
         wakers: &mut Vec<Waker>,
     ) {
         let mesh_ms = self.base_ms + now_ms;
-        self.clock.advance_cluster_time(endpoint.mesh.time_ms(self.base_ms));
+        self.clock.advance_cluster_time(endpoint.mesh.time(self.base_ms));
         let todo = endpoint.poll(now_ms, share);
         pass_signals(&mut endpoint, wakers);
         self.busy_bytes.store(endpoint.busy_bytes(), Ordering::Relaxed);

@@ -190,11 +190,11 @@ impl Driver {
                 "The disks of most voters about logs are gone, and this node takes the vote. Records that only those \
                  disks had are missing, unless one of them returns"
             );
-            self.machine.promote(now_ms, self.logs.clock.cluster_ms());
+            self.machine.promote(now_ms, self.logs.clock.cluster_time());
         }
         let must_found = self.logs.reach.borrow().must_found;
         if must_found && self.machine.is_spread() {
-            self.machine.found(now_ms, self.logs.clock.cluster_ms());
+            self.machine.found(now_ms, self.logs.clock.cluster_time());
             if host.services.cluster().is_none() {
                 self.adopt_files();
             }
@@ -269,7 +269,7 @@ impl Driver {
                 self.machine.checkpoint(log);
             }
             Input::Found => {}
-            Input::Promote => self.machine.promote(now_ms, self.logs.clock.cluster_ms()),
+            Input::Promote => self.machine.promote(now_ms, self.logs.clock.cluster_time()),
             Input::Reset(log, done) => {
                 self.places.release(log, 0);
                 self.machine.reset(log);

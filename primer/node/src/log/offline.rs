@@ -5,7 +5,7 @@
 
 use std::{io, sync::Arc};
 
-use primer_core::message::Parts;
+use primer_core::{message::Parts, time::ClusterTime};
 use primer_mesh::log::{
     ReplicaWrite, Writes,
     encoded::{self, Row},
@@ -126,7 +126,10 @@ impl LogImport {
     /// Creates a writer of files on a disk.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>) -> Self {
-        let directory = Directory::founded(random(), crate::clock::unix_ms_of(crate::system::wall_time()));
+        let founder = random();
+        // The cluster time of a new store begins at the wall clock.
+        let now = ClusterTime::from_ms(crate::clock::unix_ms_of(crate::system::wall_time()));
+        let directory = Directory::founded(founder, now);
         Self { disk, directory, logs: Vec::new(), rows: Default::default(), next_offset: 0 }
     }
 

@@ -68,7 +68,7 @@ pub(crate) fn delete_everywhere(queues: &Arc<Queues>, name: &str) -> Result<usiz
         tombstone = state
             .replicated
             .as_ref()
-            .map(|one| one.replica.tombstone(queues.services.clock.cluster_ms()).encode_to_vec());
+            .map(|one| one.replica.tombstone(queues.services.clock.cluster_time()).encode_to_vec());
         // Under the lock, because the next queue with the name begins with the tombstone.
         deleted.iter().for_each(|table| table.take_in(name, tombstone.as_deref()));
         true
@@ -154,6 +154,6 @@ fn renew_replica(queues: &Arc<Queues>, name: &str) {
 
 fn forget_older_half(tombstones: &Table) {
     let mut all = tombstones.entries("");
-    all.sort_by_cached_key(|(_, bytes)| Summary::decode(&**bytes).map_or(0, |summary| summary.deleted_ms));
+    all.sort_by_cached_key(|(_, bytes)| Summary::decode(&**bytes).map_or(0, |summary| summary.deleted_cluster_ms));
     all.iter().take(all.len() / 2).for_each(|(name, _)| drop(tombstones.set(name, None)));
 }

@@ -391,7 +391,7 @@ impl SharedQueue {
         }
         let Some(view) = queues.services.queue_view() else { return };
         let found = state.found_replica.take().unwrap_or_default();
-        let writer = new_writer(queues.services.clock.cluster_ms(), view.own, crate::system::random()) | 1;
+        let writer = new_writer(queues.services.clock.cluster_time(), view.own, crate::system::random()) | 1;
         let (machine, stored) =
             Machine::new(Arc::clone(&self.name), writer, Arc::clone(&view), &mut state.machine, &found);
         let is_paused = state.machine.is_paused();

@@ -270,7 +270,7 @@ impl QueueState {
         }
         self.replicated
             .iter_mut()
-            .for_each(|one| one.replica.set_paused(queues.services.clock.cluster_ms(), is_paused));
+            .for_each(|one| one.replica.set_paused(queues.services.clock.cluster_time(), is_paused));
         self.keep_paused();
     }
 
@@ -421,7 +421,7 @@ impl QueueState {
     pub(crate) fn share_group(&mut self, queues: &Queues, group: GroupId) {
         if let Some(replicated) = &mut self.replicated {
             let encode = |options| record::GroupRecord::new(options, 0).to_bytes().into();
-            replicated.add_group(queues.services.clock.cluster_ms(), &self.machine, group, encode);
+            replicated.add_group(queues.services.clock.cluster_time(), &self.machine, group, encode);
         }
     }
 

@@ -14,7 +14,10 @@ use primer::internal::{
     },
     journal::Change,
 };
-use primer_core::backlog::{Backlog, Position};
+use primer_core::{
+    backlog::{Backlog, Position},
+    time::ClusterTime,
+};
 use primer_mqtt::{
     codec::packet::{PacketId, QoS},
     session::Session,
@@ -142,7 +145,7 @@ impl SessionReplica {
         self.is_retiring = false;
         self.messages = self.messages.take_stub().into();
         self.exchanges = ExchangeReplica::default();
-        self.note.served_ms = 0;
+        self.note.set_served(ClusterTime::ZERO);
         true
     }
 

@@ -312,7 +312,7 @@ mod tests {
         restarted.write(5, &session, Common::Session([1].into()));
         restarted.write(6, &text, Common::Text([1].into()));
         restarted.apply(0, old.difference(restarted.known()));
-        let time = |key: &[u8]| restarted.row(key).map(|row| row.stamp.unix_ms);
+        let time = |key: &[u8]| restarted.row(key).map(|row| row.stamp.time.as_ms());
         assert_eq!((time(&session), time(&text)), (Some(5), Some(101)));
     }
 }

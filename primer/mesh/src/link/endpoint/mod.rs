@@ -541,7 +541,7 @@ impl<W: Clone> Endpoint<W> {
     pub fn observation(&self, now_ms: u64) -> Observation {
         let peers = self.peers(now_ms);
         Observation {
-            cluster_ms: self.mesh.feed().stamp(now_ms).unix_ms,
+            time: self.mesh.feed().stamp(now_ms).time,
             members: peers.into_iter().map(Peer::into_observed).collect(),
             has_backlog: self.mesh.has_backlog(),
         }

@@ -71,20 +71,22 @@ pub fn writer_entry(history: SavedWriter) -> (Box<[u8]>, Box<[u8]>) {
 
 #[cfg(test)]
 mod tests {
+    use primer_core::time::ClusterTime;
+
     use super::*;
     use crate::id::NodeId;
 
     #[test]
     fn entries_are_read_as_written_and_never_as_the_other_kind() {
         for value in [None, Some(Common::Session([1, 2].into()))] {
-            let stamp = Stamp { unix_ms: 5, node: NodeId(6) };
+            let stamp = Stamp { time: ClusterTime::from_ms(5), node: NodeId(6) };
             let row = SavedRow { key: (*b"spump").into(), value, stamp, saved_at: SteadyTime::from_ms(7) };
             let (key, entry) = row.clone().into_entry();
             assert_eq!(SavedRow::read(&key, &entry), Some(row));
             assert_eq!(read_writer(&key, &entry), None);
         }
         // With these times, the entry is as long as that of a row.
-        let history = SavedWriter { writer: 1, had_ms: u64::MAX, forgotten_ms: u64::MAX };
+        let history = SavedWriter { writer: 1, had_cluster_ms: u64::MAX, forgotten_cluster_ms: u64::MAX };
         let (key, entry) = writer_entry(history);
         assert_eq!(read_writer(&key, &entry), Some(history));
         assert_eq!(SavedRow::read(&key, &entry), None);

@@ -23,7 +23,11 @@ mod wall_clocks;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer_core::{scope::Scope, shares::PartyId, time::SteadyTime};
+use primer_core::{
+    scope::Scope,
+    shares::PartyId,
+    time::{ClusterTime, SteadyTime},
+};
 
 use self::{
     connections::Connections,
@@ -586,9 +590,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     /// Moves the cluster time forward, unless another node has told its own since the start. A node that has started
     /// alone learns that way how long it was off.
-    pub fn advance_alone(&mut self, now_ms: u64, time_ms: u64) {
+    pub fn advance_alone(&mut self, now_ms: u64, time: ClusterTime) {
         if !self.has_heard_time {
-            self.table.feed.advance_alone(now_ms, time_ms);
+            self.table.feed.advance_alone(now_ms, time);
         }
     }
 
@@ -599,32 +603,32 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.wall_clocks.time(&self.links, now_ms, expected)
     }
 
-    /// Returns the cluster time, in milliseconds.
+    /// Returns the cluster time.
     #[must_use]
-    pub const fn time_ms(&self, now_ms: u64) -> u64 {
-        self.table.feed.time_ms(now_ms)
+    pub const fn time(&self, now_ms: u64) -> ClusterTime {
+        self.table.feed.time(now_ms)
     }
 
-    /// Returns the stamp for a new value of the host that was due at `time_ms`, before the start. Returns `None` once
+    /// Returns the stamp for a new value of the host that was due at `time`, before the start. Returns `None` once
     /// the rows of other nodes have arrived, which may have later values.
     #[must_use]
-    pub fn past_stamp(&self, now_ms: u64, key: &[u8], time_ms: u64) -> Option<Stamp> {
+    pub fn past_stamp(&self, now_ms: u64, key: &[u8], time: ClusterTime) -> Option<Stamp> {
         let may_lack_rows = !self.has_heard_time || !self.has_merged && self.has_backlog();
-        may_lack_rows.then(|| self.table.feed.past_stamp(now_ms, &host_key(key), time_ms))
+        may_lack_rows.then(|| self.table.feed.past_stamp(now_ms, &host_key(key), time))
     }
 
     fn times(&self, now_ms: u64) -> Times {
-        Times { cluster_ms: self.table.feed.time_ms(now_ms), wall_ms: self.wall_clocks.own().at(now_ms).max(1) }
+        Times { cluster_time: self.table.feed.time(now_ms), wall_ms: self.wall_clocks.own().at(now_ms).max(1) }
     }
 
     fn on_times(&mut self, now_ms: u64, from: NodeId, times: Times) {
         let Some(peer) = self.links.peers.get_mut(&from).filter(|_| times != Times::default()) else { return };
         peer.incarnation.wall_clock = Some(WallClock::new(now_ms, times.wall_ms));
-        peer.incarnation.told_cluster_ms = times.cluster_ms;
+        peer.incarnation.told_time = times.cluster_time;
         if std::mem::replace(&mut self.has_heard_time, true) {
-            return self.table.feed.advance(now_ms, times.cluster_ms);
+            return self.table.feed.advance(now_ms, times.cluster_time);
         }
-        self.table.feed.learn_time(now_ms, times.cluster_ms).iter().for_each(|row| self.tell_host(row));
+        self.table.feed.learn_time(now_ms, times.cluster_time).iter().for_each(|row| self.tell_host(row));
     }
 }
 
@@ -752,13 +756,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Notices two processes of one node that both go on. An earlier process would fall silent.
     fn on_rival(&mut self, now_ms: u64, path: Path, origin: Origin, times: Times) {
         let (Path::Direct(connection), Some(peer)) = (path, self.links.peers.get_mut(&origin.node)) else { return };
-        let since_cluster_ms = self.table.feed.time_ms(now_ms).max(times.cluster_ms);
-        let first_hello = Rival { term: origin.term, since_ms: now_ms, since_cluster_ms };
+        let since = self.table.feed.time(now_ms).max(times.cluster_time);
+        let first_hello = Rival { term: origin.term, since_ms: now_ms, since };
         let rival = peer.incarnation.rival.filter(|rival| rival.term == origin.term).unwrap_or(first_hello);
         peer.incarnation.rival = Some(rival);
         // A thin link brings the frames of a dead process for a long time, but they have old times.
-        let has_gone_on = peer.heard_ms > rival.since_ms + LOST_MS
-            && peer.incarnation.told_cluster_ms > rival.since_cluster_ms + LOST_MS;
+        let has_gone_on =
+            peer.heard_ms > rival.since_ms + LOST_MS && peer.incarnation.told_time > rival.since.plus_ms(LOST_MS);
         if has_gone_on {
             peer.copy_term = Some(origin.term);
         }
@@ -1140,7 +1144,7 @@ mod tests {
 
     #[test]
     fn a_node_that_joins_with_a_wrong_clock_is_in_doubt_until_a_majority_outvotes_it() {
-        let right = Times { cluster_ms: TODAY_MS, wall_ms: TODAY_MS };
+        let right = Times { cluster_time: ClusterTime::from_ms(TODAY_MS), wall_ms: TODAY_MS };
         let mut mesh = node_with(NEXT_YEAR_MS);
         meet(&mut mesh, 2, right);
         mesh.handle_wall_clock(0, NEXT_YEAR_MS);
@@ -1153,8 +1157,8 @@ mod tests {
     #[test]
     fn the_cluster_time_follows_a_peer_unless_its_time_is_absurd() {
         let mut mesh = node_with(TODAY_MS);
-        meet(&mut mesh, 2, Times { cluster_ms: TODAY_MS, wall_ms: 5 });
-        meet(&mut mesh, 3, Times { cluster_ms: u64::MAX, wall_ms: u64::MAX });
-        assert_eq!(mesh.time_ms(7), TODAY_MS + 7);
+        meet(&mut mesh, 2, Times { cluster_time: ClusterTime::from_ms(TODAY_MS), wall_ms: 5 });
+        meet(&mut mesh, 3, Times { cluster_time: ClusterTime::MAX, wall_ms: u64::MAX });
+        assert_eq!(mesh.time(7), ClusterTime::from_ms(TODAY_MS + 7));
     }
 }

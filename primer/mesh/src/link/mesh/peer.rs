@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use primer_core::time::ClusterTime;
+
 use super::heartbeats::Probes;
 use crate::{
     id::NodeId,
@@ -102,7 +104,7 @@ pub(super) struct Rival {
     /// Time of its first hello.
     pub(super) since_ms: u64,
     /// The same moment in cluster time.
-    pub(super) since_cluster_ms: u64,
+    pub(super) since: ClusterTime,
 }
 
 /// State of another node in its present term. A node that has lost its memory begins a new term.
@@ -114,7 +116,7 @@ pub(super) struct Incarnation {
     /// Time of the last of them.
     pub(super) opened_ms: u64,
     /// Cluster time that the peer has last told.
-    pub(super) told_cluster_ms: u64,
+    pub(super) told_time: ClusterTime,
     pub(super) term: u64,
     /// Path on which the peer sends.
     pub(super) receiving: Option<Path>,

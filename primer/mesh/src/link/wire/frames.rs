@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use primer_core::scope::{Scope, ScopeRule};
+use primer_core::{
+    scope::{Scope, ScopeRule},
+    time::ClusterTime,
+};
 use prost::Message;
 
 use super::{
@@ -49,7 +52,8 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
         Frame::Hello { origin, known, is_answer, times } => {
             let known = Some(known_head(known));
             let Origin { node, term } = *origin;
-            let Times { cluster_ms, wall_ms } = *times;
+            let Times { cluster_time, wall_ms } = *times;
+            let cluster_ms = cluster_time.as_ms();
             let is_answer = *is_answer;
             let mut head = HelloHead { node: node.0, term, known, is_answer, cluster_ms, wall_ms, padding: Vec::new() };
             head.padding = vec![0; HELLO_BYTES_MIN.saturating_sub(head.encoded_len())];
@@ -60,7 +64,8 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
         Frame::Removed => put(REMOVED, &(), out),
         Frame::Switch(number) => put(SWITCH, &NumberHead { number: *number }, out),
         Frame::Beat { heard, misses, times, is_slow, is_reply } => {
-            let Times { cluster_ms, wall_ms } = *times;
+            let Times { cluster_time, wall_ms } = *times;
+            let cluster_ms = cluster_time.as_ms();
             let misses = misses.iter().map(|node| node.0).collect();
             put(
                 BEAT,
@@ -117,7 +122,7 @@ pub(super) fn decode<V: Content, C: Content>(
         HELLO => {
             let HelloHead { node, term, known, is_answer, cluster_ms, wall_ms, .. } = take(*kind, &mut rest)?;
             let origin = Origin { node: NodeId(node), term };
-            let times = Times { cluster_ms, wall_ms };
+            let times = Times { cluster_time: ClusterTime::from_ms(cluster_ms), wall_ms };
             Frame::Hello { origin, known: known_of(known.unwrap_or_default()), is_answer, times }
         }
         FLUSH => Frame::Flush(take::<NumberHead>(*kind, &mut rest)?.number),
@@ -126,7 +131,7 @@ pub(super) fn decode<V: Content, C: Content>(
         SWITCH => Frame::Switch(take::<NumberHead>(*kind, &mut rest)?.number),
         BEAT => {
             let BeatHead { heard, misses, cluster_ms, wall_ms, is_slow, is_reply } = take(*kind, &mut rest)?;
-            let times = Times { cluster_ms, wall_ms };
+            let times = Times { cluster_time: ClusterTime::from_ms(cluster_ms), wall_ms };
             Frame::Beat { heard, misses: misses.into_iter().map(NodeId).collect(), times, is_slow, is_reply }
         }
         RELAY => {
@@ -300,7 +305,7 @@ fn row_heads<V: Content>(now_ms: u64, rows: &[Arc<Row<Value<V>>>], mut before: M
         RowHead {
             key: row.key.to_vec(),
             value,
-            unix_ms: row.stamp.unix_ms,
+            cluster_ms: row.stamp.time.as_ms(),
             stamp_node: if row.stamp.node == origin.node { 0 } else { row.stamp.node.0 },
             node: if is_same { 0 } else { origin.node.0 },
             term: if is_same { 0 } else { origin.term },
@@ -321,7 +326,7 @@ fn rows_of<V: Content>(now_ms: u64, heads: Vec<RowHead>, mut before: Mark) -> Op
             Some(bytes) => Some(Value::decode(now_ms, &bytes)?),
             None => None,
         };
-        let stamp = Stamp { unix_ms: head.unix_ms, node };
+        let stamp = Stamp { time: ClusterTime::from_ms(head.cluster_ms), node };
         Some(Arc::new(Row { key: head.key.into(), value, stamp, mark: before }))
     };
     heads.into_iter().map(&mut row).collect()
@@ -331,20 +336,20 @@ fn rows_of<V: Content>(now_ms: u64, heads: Vec<RowHead>, mut before: Mark) -> Op
 const NO_MARK: Mark = Mark { origin: Origin { node: NodeId(0), term: 0 }, number: 0 };
 
 fn difference_head<V: Content>(now_ms: u64, difference: &Difference<Value<V>>) -> DifferenceHead {
-    let Difference { rows, seen, has_more, forgotten, forgotten_ms, list, writers, restored } = difference;
+    let Difference { rows, seen, has_more, forgotten, forgotten_until, list, writers, restored } = difference;
     DifferenceHead {
         rows: row_heads(now_ms, rows, NO_MARK),
         known: Some(KnownHead { seen: seen_heads(seen), forgotten: seen_heads(forgotten) }),
         has_more: *has_more,
-        forgotten_ms: *forgotten_ms,
+        forgotten_cluster_ms: forgotten_until.as_ms(),
         list: list.as_ref().map(list_head),
         writers: writers.clone(),
-        restored: restored.clone(),
+        restored: restored.iter().map(|(writer, time)| (*writer, time.as_ms())).collect(),
     }
 }
 
 fn difference_of<V: Content>(now_ms: u64, head: DifferenceHead) -> Option<Difference<Value<V>>> {
-    let DifferenceHead { rows, known, has_more, forgotten_ms, list, writers, restored } = head;
+    let DifferenceHead { rows, known, has_more, forgotten_cluster_ms, list, writers, restored } = head;
     let Known { seen, forgotten } = known_of(known.unwrap_or_default());
     let list = match list {
         Some(list) => Some(list_of(list)?),
@@ -355,10 +360,10 @@ fn difference_of<V: Content>(now_ms: u64, head: DifferenceHead) -> Option<Differ
         seen,
         has_more,
         forgotten,
-        forgotten_ms,
+        forgotten_until: ClusterTime::from_ms(forgotten_cluster_ms),
         list,
         writers,
-        restored,
+        restored: restored.into_iter().map(|(writer, cluster_ms)| (writer, ClusterTime::from_ms(cluster_ms))).collect(),
     })
 }
 
@@ -376,7 +381,7 @@ fn list_head(list: &List) -> ListHead {
         }
         last = *mark;
     }
-    ListHead { marks, seen: seen_heads(&list.seen), forgotten_ms: list.forgotten_ms }
+    ListHead { marks, seen: seen_heads(&list.seen), forgotten_cluster_ms: list.forgotten_until.as_ms() }
 }
 
 fn list_of(head: ListHead) -> Option<List> {
@@ -389,7 +394,7 @@ fn list_of(head: ListHead) -> Option<List> {
             marks.insert(Mark { origin, number });
         }
     }
-    Some(List { marks, seen: seen_of(head.seen), forgotten_ms: head.forgotten_ms })
+    Some(List { marks, seen: seen_of(head.seen), forgotten_until: ClusterTime::from_ms(head.forgotten_cluster_ms) })
 }
 
 /// First byte of an encoded value.

@@ -91,7 +91,7 @@ pub(super) struct RowHead {
     #[prost(bytes = "vec", optional, tag = "2")]
     pub(super) value: Option<Vec<u8>>,
     #[prost(uint64, tag = "3")]
-    pub(super) unix_ms: u64,
+    pub(super) cluster_ms: u64,
     /// Writer by the stamp; 0 for the node of the row.
     #[prost(fixed64, tag = "4")]
     pub(super) stamp_node: u64,
@@ -133,7 +133,7 @@ pub(super) struct ListHead {
     #[prost(message, repeated, tag = "2")]
     pub(super) seen: Vec<SeenHead>,
     #[prost(uint64, tag = "3")]
-    pub(super) forgotten_ms: u64,
+    pub(super) forgotten_cluster_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -145,7 +145,7 @@ pub(super) struct DifferenceHead {
     #[prost(bool, tag = "3")]
     pub(super) has_more: bool,
     #[prost(uint64, tag = "4")]
-    pub(super) forgotten_ms: u64,
+    pub(super) forgotten_cluster_ms: u64,
     #[prost(message, optional, tag = "5")]
     pub(super) list: Option<ListHead>,
     #[prost(message, repeated, tag = "6")]

@@ -1,6 +1,9 @@
 use std::{fs, mem::discriminant, sync::Arc};
 
-use primer_core::scope::{Scope, ScopeRule};
+use primer_core::{
+    scope::{Scope, ScopeRule},
+    time::ClusterTime,
+};
 use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 
 use super::{frames::Order, *};
@@ -62,7 +65,7 @@ fn rows() -> impl Strategy<Value = Arc<Row<Value<Text>>>> {
     let values =
         prop_oneof![readers().prop_map(Value::Route), texts().prop_map(Value::Member), texts().prop_map(Value::Host)];
     let key = prop::collection::vec(any::<u8>(), 0..9);
-    let stamps = (any::<u64>(), 1..4_u64).prop_map(|(unix_ms, node)| Stamp { unix_ms, node: NodeId(node) });
+    let stamps = (cluster_times(), 1..4_u64).prop_map(|(time, node)| Stamp { time, node: NodeId(node) });
     (key, prop::option::of(values), stamps, marks())
         .prop_map(|(key, value, stamp, mark)| Arc::new(Row { key: key.into(), value, stamp, mark }))
 }
@@ -77,20 +80,24 @@ fn batches() -> impl Strategy<Value = Batch<Value<Text>>> {
     })
 }
 
+fn cluster_times() -> impl Strategy<Value = ClusterTime> {
+    any::<u64>().prop_map(ClusterTime::from_ms)
+}
+
 fn differences() -> impl Strategy<Value = Difference<Value<Text>>> {
-    let lists = (prop::collection::btree_set(marks(), 0..9), seens(), any::<u64>());
-    let lists = lists.prop_map(|(marks, seen, forgotten_ms)| List { marks, seen, forgotten_ms });
+    let lists = (prop::collection::btree_set(marks(), 0..9), seens(), cluster_times());
+    let lists = lists.prop_map(|(marks, seen, forgotten_until)| List { marks, seen, forgotten_until });
     let rows = prop::collection::vec(rows(), 0..4);
-    let all = (rows, seens(), any::<bool>(), seens(), any::<u64>(), prop::option::of(lists));
-    all.prop_map(|(rows, seen, has_more, forgotten, forgotten_ms, list)| Difference {
+    let all = (rows, seens(), any::<bool>(), seens(), cluster_times(), prop::option::of(lists));
+    all.prop_map(|(rows, seen, has_more, forgotten, forgotten_until, list)| Difference {
         rows,
         seen,
         has_more,
         forgotten,
-        forgotten_ms,
+        forgotten_until,
         list,
-        writers: vec![SavedWriter { writer: 7, had_ms: 9, forgotten_ms }],
-        restored: [(8, forgotten_ms), (u32::MAX, 0)].into(),
+        writers: vec![SavedWriter { writer: 7, had_cluster_ms: 9, forgotten_cluster_ms: forgotten_until.as_ms() }],
+        restored: [(8, forgotten_until), (u32::MAX, ClusterTime::ZERO)].into(),
     })
 }
 
@@ -130,7 +137,10 @@ fn gossip_frames() -> impl Strategy<Value = Wire> {
 
 fn frames() -> impl Strategy<Value = Wire> {
     let knowns = || (seens(), seens()).prop_map(|(seen, forgotten)| Known { seen, forgotten });
-    let times = || any::<[u64; 2]>().prop_map(|[cluster_ms, wall_ms]| Times { cluster_ms, wall_ms });
+    let times = || {
+        any::<[u64; 2]>()
+            .prop_map(|[cluster_ms, wall_ms]| Times { cluster_time: ClusterTime::from_ms(cluster_ms), wall_ms })
+    };
     let numbers = (1..=u64::MAX, any::<u64>(), any::<u64>());
     let simple = prop_oneof![
         (origins(), knowns(), any::<bool>(), times()).prop_map(|(origin, known, is_answer, times)| Frame::Hello {

@@ -29,6 +29,7 @@ use primer_core::{
         ConsumerId, Content, Credit, EndReason, Event, GroupFigures, GroupId, GroupOptions, LeaseId, Left, Mode,
         Occupancy, Overflow, Position, Queue, Receipt, Role, Stub, Verdict, is_among,
     },
+    time::ClusterTime,
 };
 
 use self::group_change::GroupChange;
@@ -501,13 +502,13 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Creates a group of the queue at all nodes, without the messages that the group does not get here.
     pub fn add_group(
         &mut self,
-        cluster_ms: u64,
+        now: ClusterTime,
         queue: &Queue<C>,
         group: GroupId,
         encode_options: fn(GroupOptions) -> Vec<u8>,
     ) {
         let Some((_, name, options)) = queue.groups().find(|(one, ..)| *one == group) else { return };
-        self.replica.add_group(cluster_ms, name, encode_options(options));
+        self.replica.add_group(now, name, encode_options(options));
         for positions in queue.finished_by(group) {
             self.replica.finish_all(&self.replica.message_ids_at(&positions), Some(name));
         }
@@ -751,7 +752,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let update = part.update.as_ref()?;
         let changes = self.replica.handle(now_ms, from, part.writer, update);
         let summary = self.replica.summary();
-        let proves_existence = part.exists && update.summary.deleted_ms == summary.deleted_ms;
+        let proves_existence = part.exists && update.summary.deleted_cluster_ms == summary.deleted_cluster_ms;
         Some(Received { changes, proves_existence, is_from_leader: summary.leader.holder() == Some(from) })
     }
 

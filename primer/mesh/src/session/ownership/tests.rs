@@ -6,16 +6,16 @@ const A: NodeId = NodeId(1 << 32);
 const B: NodeId = NodeId(2 << 32);
 const C: NodeId = NodeId(3 << 32);
 
-fn claim_by(node: NodeId, unix_ms: u64) -> Stamp {
-    claim::of(Stamp { unix_ms, node })
+fn claim_by(node: NodeId, cluster_ms: u64) -> Stamp {
+    claim::of(Stamp { time: ClusterTime::from_ms(cluster_ms), node })
 }
 
 fn row(leader: NodeId, is_connected: bool) -> SessionRow {
     SessionRow { leader: leader.0, is_connected, is_persistent: true, epoch: 7, ..SessionRow::default() }
 }
 
-fn connection(node: NodeId, unix_ms: u64) -> LocalConnection {
-    LocalConnection { node, claim: claim_by(node, unix_ms), is_closing: false, is_waking: false }
+fn connection(node: NodeId, cluster_ms: u64) -> LocalConnection {
+    LocalConnection { node, claim: claim_by(node, cluster_ms), is_closing: false, is_waking: false }
 }
 
 #[test]
@@ -61,8 +61,8 @@ fn a_move_begins_once_and_does_not_renew_an_expired_session() {
     let old = claim_by(A, 5);
     let mut at_b = Ownership::new(B);
     at_b.handle_row(100, &row(A, false), old, None);
-    assert!(at_b.begin_move(&row(A, false), old, 0));
-    assert!(!at_b.begin_move(&row(A, false), old, 0), "a second CONNECT waits for the same move");
+    assert!(at_b.begin_move(&row(A, false), old, ClusterTime::ZERO));
+    assert!(!at_b.begin_move(&row(A, false), old, ClusterTime::ZERO), "a second CONNECT waits for the same move");
 
     let new = claim_by(B, 9);
     at_b.handle_row(900, &row(B, false), new, Some(old));
@@ -70,7 +70,7 @@ fn a_move_begins_once_and_does_not_renew_an_expired_session() {
     assert_eq!(at_b.gone_at_ms, Some(100));
 
     at_b.end_move();
-    assert!(!at_b.begin_move(&row(B, false), new, new.unix_ms), "the last connection was here");
+    assert!(!at_b.begin_move(&row(B, false), new, new.time), "the last connection was here");
 }
 
 #[test]

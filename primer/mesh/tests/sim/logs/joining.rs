@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use primer_core::time::ClusterTime;
 use primer_mesh::log::{
     LogNode, LogPeer, LogView,
     wire::{Incarnation, Standing},
@@ -55,8 +56,8 @@ fn the_older_directory_wins_if_its_node_is_still_expected() {
 fn assert_the_slow_first_node_wins(early_view: &LogView) {
     let start = |incarnation| (incarnation, LogNode::new(0, incarnation, 1, Standing::default(), BTreeMap::new()));
     let mut nodes = BTreeMap::from([FIRST, SECOND, WITNESS].map(start));
-    for (incarnation, founded_unix_ms) in [(FIRST, 1_000), (SECOND, 2_000)] {
-        nodes.get_mut(&incarnation).expect("a node").found(0, founded_unix_ms);
+    for (incarnation, founded_ms) in [(FIRST, 1_000), (SECOND, 2_000)] {
+        nodes.get_mut(&incarnation).expect("a node").found(0, ClusterTime::from_ms(founded_ms));
     }
     run(&mut nodes, early_view, 0, Some(FIRST));
     for from_ms in [1_000, 2_000, 3_000] {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use primer_core::time::ClusterTime;
 use primer_mesh::log::{
     LogNode,
     wire::{Directory, Layout, Packet, Rank, Standing, Voter},
@@ -11,7 +12,7 @@ use primer_mesh::log::{
 #[test]
 fn a_node_on_an_old_image_becomes_the_head_of_a_log_that_the_new_voter_lacks() {
     let [former_incarnation, other, new_incarnation] = [1, 2, 3];
-    let mut decided = Directory::founded(former_incarnation, 5);
+    let mut decided = Directory::founded(former_incarnation, ClusterTime::from_ms(5));
     let promoted = Directory { voters: vec![other], rank: Rank { era: 9, ..decided.rank }, ..decided.clone() };
     decided.logs.push(Layout { id: 7, epoch: 1, chain: vec![former_incarnation, other], ..Layout::default() });
     let standing = Standing { voter: Voter { decided, ..Voter::default() }, orphans: Vec::new() };

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use primer_core::time::ClusterTime;
 use primer_mesh::{
     log::{
         Admitted, Amendment, Entries, LogNode, LogPeer, LogView, StoredReplica, Writes,
@@ -68,7 +69,7 @@ impl World {
             is_parallel,
             ..Layout::default()
         };
-        let decided = Directory { logs: vec![layout], ..Directory::founded(1, 0) };
+        let decided = Directory { logs: vec![layout], ..Directory::founded(1, ClusterTime::ZERO) };
         let standing = Standing { voter: Voter { decided, ..Voter::default() }, orphans: Vec::new() };
         let host = |incarnation| Host {
             peer: LogPeer { incarnation, ..LogPeer::default() },

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use primer_core::queue::Role;
+use primer_core::{queue::Role, time::ClusterTime};
 use primer_mesh::{
     id::NodeId,
     limits::PAGE_BYTES_MAX,
@@ -138,7 +138,7 @@ impl World {
     }
 
     fn writer(&mut self, node: NodeId) -> u64 {
-        new_writer(self.number() << 10, node, 0)
+        new_writer(ClusterTime::from_ms(self.number() << 10), node, 0)
     }
 
     fn new_node(&mut self) -> Node {
@@ -166,7 +166,7 @@ impl World {
         node.queue = node.disk.0.clone();
         node.queue.iter().for_each(|(position, (message_id, _))| node.replica.insert(*position, *message_id));
         node.replica.merge(&node.disk.1);
-        GROUPS.iter().for_each(|name| node.replica.add_group(self.now_ms, name, Vec::new()));
+        GROUPS.iter().for_each(|name| node.replica.add_group(ClusterTime::from_ms(self.now_ms), name, Vec::new()));
         node.own.term += 1;
         node.view.nodes.clear();
         self.look(at);

@@ -115,13 +115,14 @@ impl<'a> KeyedRow<'a> {
 
 #[cfg(test)]
 mod tests {
+    use primer_core::time::ClusterTime;
     use primer_mesh::id::NodeId;
 
     use super::*;
 
     #[test]
     fn a_row_goes_there_and_back_and_no_cut_of_it_panics() {
-        for stamp in [None, Some(Stamp { unix_ms: 7, node: NodeId(9) })] {
+        for stamp in [None, Some(Stamp { time: ClusterTime::from_ms(7), node: NodeId(9) })] {
             for value in [None, Some(&b""[..]), Some(b"a value of more than sixteen bytes")] {
                 let row = KeyedRow { key: "schlüssel", stamp, value };
                 let content = row.encode();
