@@ -40,11 +40,11 @@ pub struct Presence {
     /// True while the device counts as connected.
     pub is_online: bool,
     /// Time of the last change.
-    pub since_ms: u64,
+    pub since_unix_ms: u64,
     /// Time of the first connection.
-    pub first_seen_ms: u64,
+    pub first_seen_unix_ms: u64,
     /// End of the last connection, or the beginning of the present one.
-    pub last_seen_ms: u64,
+    pub last_seen_unix_ms: u64,
     /// Present or last connection.
     pub link: Link,
     /// Reason for the end of the last connection; empty while the device is online.
@@ -55,10 +55,10 @@ impl Presence {
     /// Records a new connection. Returns true if the number has changed.
     pub fn connect(&mut self, unix_ms: u64, link: Link) -> bool {
         if self.number == 0 {
-            self.first_seen_ms = unix_ms;
+            self.first_seen_unix_ms = unix_ms;
         }
         self.link = link;
-        self.last_seen_ms = unix_ms;
+        self.last_seen_unix_ms = unix_ms;
         self.reason.clear();
         self.turn(true, unix_ms)
     }
@@ -66,17 +66,17 @@ impl Presence {
     /// Records that the device has been gone since `unix_ms`. Returns true if the number has changed.
     pub fn disconnect(&mut self, unix_ms: u64, reason: &str) -> bool {
         if self.is_online {
-            self.last_seen_ms = self.last_seen_ms.max(unix_ms);
+            self.last_seen_unix_ms = self.last_seen_unix_ms.max(unix_ms);
             self.reason = reason.to_owned();
         }
-        self.turn(false, self.last_seen_ms)
+        self.turn(false, self.last_seen_unix_ms)
     }
 
     fn turn(&mut self, is_online: bool, unix_ms: u64) -> bool {
         let is_change = self.is_online != is_online;
         if is_change {
             self.is_online = is_online;
-            self.since_ms = unix_ms;
+            self.since_unix_ms = unix_ms;
             self.number = self.number.saturating_add(1);
         }
         is_change
@@ -87,11 +87,9 @@ impl Presence {
     pub fn payload(&self) -> Vec<u8> {
         let address = json!(self.link.address.map(|address| address.to_string()));
         let reason = json!(if self.is_online { "connected" } else { &self.reason });
-        let Self { is_online, number, since_ms, .. } = self;
-        format!(
-            r#"{{"online":{is_online},"number":{number},"since":{since_ms},"address":{address},"reason":{reason}}}"#
-        )
-        .into_bytes()
+        let Self { is_online, number, since_unix_ms: since, .. } = self;
+        format!(r#"{{"online":{is_online},"number":{number},"since":{since},"address":{address},"reason":{reason}}}"#)
+            .into_bytes()
     }
 
     /// Encodes the row.
@@ -100,8 +98,8 @@ impl Presence {
         let Link { node, address, level, user } = &self.link;
         let mut row = Writer::default();
         let port = address.map_or(0, |address| address.port());
-        row.number(VERSION).number(self.number).number(self.is_online.into()).number(self.since_ms);
-        row.number(self.first_seen_ms).number(self.last_seen_ms).number(*node).number((*level).into());
+        row.number(VERSION).number(self.number).number(self.is_online.into()).number(self.since_unix_ms);
+        row.number(self.first_seen_unix_ms).number(self.last_seen_unix_ms).number(*node).number((*level).into());
         row.number(port.into());
         match address.map(|address| address.ip()) {
             Some(IpAddr::V4(ip)) => row.bytes(&ip.octets()),
@@ -119,16 +117,24 @@ impl Presence {
         row.number().filter(|version| *version == VERSION)?;
         let number = row.number()?;
         let is_online = row.number()? == 1;
-        let since_ms = row.number()?;
-        let first_seen_ms = row.number()?;
-        let last_seen_ms = row.number()?;
+        let since_unix_ms = row.number()?;
+        let first_seen_unix_ms = row.number()?;
+        let last_seen_unix_ms = row.number()?;
         let node = row.number()?;
         let level = row.number()?.try_into().ok()?;
         let port = row.number()?.try_into().ok()?;
         let ip = row.bytes()?;
         let ip = <[u8; 4]>::try_from(ip).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from));
         let link = Link { node, address: ip.ok().map(|ip| SocketAddr::new(ip, port)), level, user: row.text_if_any()? };
-        Some(Self { number, is_online, since_ms, first_seen_ms, last_seen_ms, link, reason: row.text()?.to_owned() })
+        Some(Self {
+            number,
+            is_online,
+            since_unix_ms,
+            first_seen_unix_ms,
+            last_seen_unix_ms,
+            link,
+            reason: row.text()?.to_owned(),
+        })
     }
 }
 
@@ -169,7 +175,7 @@ mod tests {
         assert!(presence.disconnect(15, "restart"), "the last heartbeat may be older than the connection");
         assert!(!presence.disconnect(99, "normal"));
         let offline = r#"{"online":false,"number":2,"since":21,"address":"[::1]:2","reason":"restart"}"#;
-        assert_eq!((presence.payload(), presence.first_seen_ms), (offline.into(), 10));
+        assert_eq!((presence.payload(), presence.first_seen_unix_ms), (offline.into(), 10));
     }
 
     proptest! {

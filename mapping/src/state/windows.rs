@@ -34,7 +34,7 @@ pub(super) struct Window {
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Part {
     /// Arrival time of the first value. Not used in a window measured in values.
-    begin_ms: u64,
+    begin_unix_ms: u64,
     count: u64,
     sum: f64,
     least: f64,
@@ -52,17 +52,17 @@ impl Window {
     pub(super) fn write(&self, span: Span) -> Result<Vec<u8>, ValueError> {
         let mut out = Encoder::new(Vec::with_capacity(16 + self.parts.len() * 9));
         let failed = |error: minicbor::encode::Error<std::convert::Infallible>| ValueError::Type(error.to_string());
-        let last_ms = self.parts.last().map_or(0, |last| last.begin_ms);
+        let last_unix_ms = self.parts.last().map_or(0, |last| last.begin_unix_ms);
         let end_ms = match span {
             Span::Values(_) => None,
-            Span::Ms(length) => Some(last_ms.saturating_add(length)),
+            Span::Ms(length) => Some(last_unix_ms.saturating_add(length)),
         };
         out.begin_array().map_err(failed)?.encode(end_ms).map_err(failed)?;
-        let mut begin_ms = 0;
+        let mut begin_unix_ms = 0;
         for part in &self.parts {
             if matches!(span, Span::Ms(_)) {
-                out.u64(part.begin_ms - begin_ms).map_err(failed)?.u64(part.count).map_err(failed)?;
-                begin_ms = part.begin_ms;
+                out.u64(part.begin_unix_ms - begin_unix_ms).map_err(failed)?.u64(part.count).map_err(failed)?;
+                begin_unix_ms = part.begin_unix_ms;
             }
             write_float(&mut out, part.sum)?;
             if part.count > 1 {
@@ -76,7 +76,7 @@ impl Window {
 
     /// Adds a value, and removes values that are no longer within the window.
     pub(super) fn push(&mut self, value: f64, now_unix_ms: u64, span: Span) {
-        let part = Part { begin_ms: now_unix_ms, count: 1, sum: value, least: value, greatest: value };
+        let part = Part { begin_unix_ms: now_unix_ms, count: 1, sum: value, least: value, greatest: value };
         match span {
             Span::Values(values) => {
                 self.parts.push(part);
@@ -86,11 +86,11 @@ impl Window {
             Span::Ms(length) => {
                 // A part too far in the future dates from before the clock was set back.
                 self.parts.retain(|part| {
-                    now_unix_ms.saturating_sub(part.begin_ms) < length
-                        && part.begin_ms <= now_unix_ms.saturating_add(length)
+                    now_unix_ms.saturating_sub(part.begin_unix_ms) < length
+                        && part.begin_unix_ms <= now_unix_ms.saturating_add(length)
                 });
                 match self.parts.last_mut() {
-                    Some(last) if now_unix_ms < last.begin_ms.saturating_add(length.div_ceil(PARTS_MAX)) => {
+                    Some(last) if now_unix_ms < last.begin_unix_ms.saturating_add(length.div_ceil(PARTS_MAX)) => {
                         last.join(value);
                     }
                     _ => self.parts.push(part),
@@ -138,17 +138,17 @@ fn read(kept: &[u8], span: Span) -> Result<Vec<Part>, decode::Error> {
         return Ok(Vec::new());
     }
     let mut parts = Vec::new();
-    let mut begin_ms: u64 = 0;
+    let mut begin_unix_ms: u64 = 0;
     // The last byte marks the end of the array.
     while source.position() + 1 < kept.len() {
         let mut count = 1;
         if matches!(span, Span::Ms(_)) {
-            begin_ms = begin_ms.saturating_add(source.u64()?);
+            begin_unix_ms = begin_unix_ms.saturating_add(source.u64()?);
             count = source.u64()?;
         }
         let sum = source.f64()?;
         let (least, greatest) = if count > 1 { (source.f64()?, source.f64()?) } else { (sum, sum) };
-        parts.push(Part { begin_ms, count, sum, least, greatest });
+        parts.push(Part { begin_unix_ms, count, sum, least, greatest });
     }
     Ok(parts)
 }

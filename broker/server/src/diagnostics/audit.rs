@@ -37,7 +37,7 @@ pub(crate) struct Audit {
 #[derive(Debug, Default)]
 struct AuditState {
     /// Time in the last key. Keys ascend, also if the clock is set back.
-    last_key_ms: u64,
+    last_key_unix_ms: u64,
     /// Sign-ins and refusals since `series_since_ms`, each with the key of its row.
     series: HashMap<(AuditKind, Series), (String, AuditEntry)>,
     series_since_ms: u64,
@@ -66,7 +66,7 @@ impl Audit {
         let mut state = self.state.lock();
         for table in tables(node) {
             let key_ms = |key: &str| key.split('/').next().and_then(|ms| ms.parse().ok()).unwrap_or(0);
-            table.for_each(|key, _| state.last_key_ms = state.last_key_ms.max(key_ms(key)));
+            table.for_each(|key, _| state.last_key_unix_ms = state.last_key_unix_ms.max(key_ms(key)));
         }
     }
 
@@ -148,8 +148,8 @@ impl Audit {
 
 impl AuditState {
     fn next_key(&mut self, entry: &AuditEntry) -> String {
-        self.last_key_ms = entry.unix_ms.max(self.last_key_ms + 1);
-        format!("{:015}/{}", self.last_key_ms, entry.node)
+        self.last_key_unix_ms = entry.unix_ms.max(self.last_key_unix_ms + 1);
+        format!("{:015}/{}", self.last_key_unix_ms, entry.node)
     }
 
     fn series_of(&self, entry: &AuditEntry, reason: &str) -> Series {

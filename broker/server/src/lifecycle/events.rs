@@ -109,14 +109,14 @@ fn publish_connected(hub: &Hub, session: &SharedSession) {
     if !connection.is_announced {
         connection.is_announced = true;
         // The session may have been opened before another node ended the client's previous connection.
-        visit.connected_at_ms = hub.plane.clock.unix_ms();
+        visit.connected_unix_ms = hub.plane.clock.unix_ms();
         state.visit = Some(visit);
     }
     drop(state);
     let payload = ConnectedEvent {
         clean_start: visit.clean_start,
         clientid: &identity.client_id,
-        connected_at: visit.connected_at_ms,
+        connected_at: visit.connected_unix_ms,
         expiry_interval: session_expiry_s,
         ipaddress: identity.peer.ip(),
         keepalive: visit.keep_alive_s,

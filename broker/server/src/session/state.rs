@@ -138,7 +138,7 @@ impl SessionState {
         self.active.machine.detach();
         self.active.follow_bounds(&hub.settings); // the client may have taken enough by now
         self.active.forget_marks();
-        self.visit.iter_mut().for_each(|visit| visit.left_at_ms = hub.plane.clock.unix_ms());
+        self.visit.iter_mut().for_each(|visit| visit.left_unix_ms = hub.plane.clock.unix_ms());
         self.forget_retained_will(&hub.replication);
         self.leave_queues(&hub.plane, &hub.timers, leaving);
         self.attachment = Attachment::Releasing { close: self.attachment.close_reason() };

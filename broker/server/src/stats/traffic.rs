@@ -69,18 +69,18 @@ impl Ages {
 /// Last connection of a session at the node. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Visit {
-    pub(crate) connected_at_ms: u64,
-    pub(crate) left_at_ms: u64,
+    pub(crate) connected_unix_ms: u64,
+    pub(crate) left_unix_ms: u64,
     pub(crate) keep_alive_s: u16,
     pub(crate) level: u8,
     pub(crate) clean_start: bool,
 }
 
 impl Visit {
-    pub(crate) const fn begin(now_ms: u64, terms: &Terms) -> Self {
+    pub(crate) const fn begin(unix_ms: u64, terms: &Terms) -> Self {
         Self {
-            connected_at_ms: now_ms,
-            left_at_ms: now_ms,
+            connected_unix_ms: unix_ms,
+            left_unix_ms: unix_ms,
             keep_alive_s: terms.keep_alive_s,
             level: terms.version.level(),
             clean_start: terms.clean_start,

@@ -53,7 +53,7 @@ impl ListDevices {
     }
 
     fn has_presence(&self, presence: Option<&Presence>, unix_ms: u64) -> bool {
-        let seen = presence.map(|one| if one.is_online { unix_ms } else { one.last_seen_ms });
+        let seen = presence.map(|one| if one.is_online { unix_ms } else { one.last_seen_unix_ms });
         let ago = |seconds: u64| Some(unix_ms.saturating_sub(seconds.saturating_mul(1_000)));
         self.online.is_none_or(|online| online == presence.is_some_and(|one| one.is_online))
             && self.seen_within_s.is_none_or(|seconds| seen >= ago(seconds))
@@ -200,12 +200,14 @@ fn peers(service: &Service) -> Vec<Peer> {
 fn row(service: &Service, peers: &[Peer], id: String, (registration, presence): Known) -> DeviceRow {
     let node = service.host.node();
     let mut row = DeviceRow { banned: bans::get(node, BanKind::ClientId, &id).is_some(), id, ..DeviceRow::default() };
-    if let Some(Presence { number, is_online, since_ms, first_seen_ms, last_seen_ms, link, reason }) = presence {
+    if let Some(Presence { number, is_online, since_unix_ms, first_seen_unix_ms, last_seen_unix_ms, link, reason }) =
+        presence
+    {
         row.online = is_online;
         row.number = number;
-        row.since = Some(since_ms);
-        row.first_seen = Some(first_seen_ms);
-        row.last_seen = Some(if is_online { node.backend().clock().unix_ms() } else { last_seen_ms });
+        row.since = Some(since_unix_ms);
+        row.first_seen = Some(first_seen_unix_ms);
+        row.last_seen = Some(if is_online { node.backend().clock().unix_ms() } else { last_seen_unix_ms });
         row.reason = (!is_online).then_some(reason);
         row.user = link.user;
         row.address = link.address.map(|address| address.to_string());

@@ -54,7 +54,7 @@ const NODE_LOST: &str = "node_lost";
 struct Offline {
     id: String,
     party: PartyId,
-    last_seen_ms: u64,
+    last_seen_unix_ms: u64,
 }
 
 /// Doubt about a row that says "online".
@@ -543,10 +543,10 @@ impl Presences {
         let mut offline = Vec::new();
         let mut of_table = Shares::new();
         self.table.for_each(|id, row| {
-            let Presence { link, is_online, last_seen_ms, .. } = Presence::decode(row).unwrap_or_default();
+            let Presence { link, is_online, last_seen_unix_ms, .. } = Presence::decode(row).unwrap_or_default();
             let party = party_of(&link);
             of_table.add(party, 1);
-            offline.extend((!is_online).then(|| Offline { id: id.to_owned(), party, last_seen_ms }));
+            offline.extend((!is_online).then(|| Offline { id: id.to_owned(), party, last_seen_unix_ms }));
         });
         let greedy_in_table = of_table.greedy(self.table.len() as u64).map(|(party, _)| party);
         self.state.lock().greedy = greedy_in_table;
@@ -554,7 +554,7 @@ impl Presences {
         let mut of_offline = Shares::new();
         offline.iter().for_each(|one| of_offline.add(one.party, 1));
         let greedy = of_offline.greedy(offline.len() as u64).map(|(party, _)| party);
-        offline.sort_by_cached_key(|one| (Some(one.party) != greedy, one.last_seen_ms, one.id.clone()));
+        offline.sort_by_cached_key(|one| (Some(one.party) != greedy, one.last_seen_unix_ms, one.id.clone()));
         offline.into_iter().map(|one| one.id).collect()
     }
 
