@@ -17,7 +17,7 @@ use primer_broker::{
     bridging::{Bridging, OutletState},
     cluster::host_name,
 };
-use primer_core::recent::Recent;
+use primer_core::recent_map::RecentMap;
 use primer_dial::Server;
 use primer_mqtt::Version;
 use serde::{Serialize, de::DeserializeOwned};
@@ -101,7 +101,7 @@ pub(crate) struct Bridge {
     /// States by the index of the connection.
     pub(crate) links: Mutex<BTreeMap<usize, LinkState>>,
     /// Number of echoes that the remote owes, by the hash of topic and payload.
-    pub(crate) echoes: Mutex<Recent<u32>>,
+    pub(crate) echoes: Mutex<RecentMap<u32>>,
     /// True if an operator has asked for the retained messages of the remote.
     pub(crate) wants_replay: AtomicBool,
     /// True if the remote may have lost the retained messages of this broker.
@@ -133,7 +133,7 @@ impl Bridge {
             orders: watch::Sender::new(orders),
             counters: Mutex::default(),
             links: Mutex::default(),
-            echoes: Mutex::new(Recent::new(ECHOES.0, ECHOES.1)),
+            echoes: Mutex::new(RecentMap::new(ECHOES.0, ECHOES.1)),
             wants_replay: AtomicBool::new(false),
             remote_lacks_retained: AtomicBool::new(false),
             wants_copy: AtomicBool::new(false),

@@ -6,7 +6,7 @@ use primer_broker::bridging::Bridging;
 
 use crate::{
     bridge::Dialer, cluster_stats, definition::BridgeDefinition, handler, handshake, registry::Registry,
-    status::BridgeStatus, supervisor::Surroundings,
+    status::BridgeStatus, supervisor::BridgeServices,
 };
 
 /// The bridges of a broker, running until [`stop`](Self::stop), or until the broker stops.
@@ -38,8 +38,10 @@ impl Bridges {
         dialer: Dialer,
         seed: u64,
     ) -> Self {
-        let registry =
-            Registry::start(Surroundings { broker: broker.clone(), dialer, seed, changed: Arc::default() }, configured);
+        let registry = Registry::start(
+            BridgeServices { broker: broker.clone(), dialer, seed, changed: Arc::default() },
+            configured,
+        );
         broker.node().backend().set_commands("bridge", Arc::new(handler::router(Arc::downgrade(&registry))));
         cluster_stats::serve(&registry);
         Self(registry)

@@ -1,4 +1,4 @@
-//! Figures of bridges for the whole cluster (docs/design/operation.md#cluster-wide-answers): the state from the node
+//! Statistics of bridges for the whole cluster (docs/design/operation.md#cluster-wide-answers): the state from the node
 //! that runs a bridge, and the sum of the counters of all nodes.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -48,7 +48,7 @@ impl AskBridges {
         BridgeList { bridges, repeats: repeats.into(), missing: Vec::new() }
     }
 
-    /// Returns the figures of all nodes, or of the node `only`.
+    /// Returns the statistics of all nodes, or of the node `only`.
     pub(crate) async fn in_cluster(
         self,
         registry: &Arc<Registry>,

@@ -6,7 +6,7 @@
 //!
 //! - `definition`, `plan`, `endpoint`, `columns`, `topic_map`, `cloud`: the keys of a bridge, written and checked;
 //! - `registry`: the definitions of all bridges; `supervisor`: a bridge and the election in a cluster; `handler`,
-//!   `stats` and `connection_check` show and change bridges; `cluster_stats` joins the figures of all nodes;
+//!   `stats` and `connection_check` show and change bridges; `cluster_stats` joins the statistics of all nodes;
 //! - `bridge`: the shared state of a bridge's tasks; `outbox`: the queues of its messages;
 //! - `runner`: the task of one connection, with `reconnect` (which address, when) and `handshake` (CONNECT);
 //! - `link`: an open MQTT connection; `sink`: the remotes that take batches.

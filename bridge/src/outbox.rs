@@ -7,7 +7,7 @@ use std::{
 };
 
 use primer::{
-    ConsumeOptions, Consumer, Definition, Delivery, Full, Group, Keeping, KeyOf, Node, Queue, error::QueueError,
+    ConsumeOptions, Consumer, Definition, Delivery, Durability, Full, Group, KeyOf, Node, Queue, error::QueueError,
     internal::frontend::name::DEAD,
 };
 use primer_broker::bridging::{Bridging, OutletRoute};
@@ -120,7 +120,7 @@ fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) ->
     let Definition { sync, copies, under_replicated: short, copy_sync, .. } = broker.node().backend().defined_as(name);
     if lane == Some(LIVE) {
         let bytes_max = queued.max_bytes.min(LIVE_BYTES);
-        return Definition { max_bytes: bytes_max, overflow: Full::DropOldest, sync: Keeping::Memory, ..queued };
+        return Definition { max_bytes: bytes_max, overflow: Full::DropOldest, sync: Durability::Memory, ..queued };
     }
     let overflow = if lane == Some(RETAINED) { Full::DropOldest } else { queued.overflow };
     Definition { overflow, sync, copies, under_replicated: short, copy_sync, ..queued }
@@ -158,7 +158,7 @@ fn group(queue: &Queue, plan: &Plan) -> Result<Arc<Group>, QueueError> {
 
 /// Consumers of one connection. Dropping the consumers returns the untaken messages.
 #[derive(Debug)]
-pub(crate) struct Lanes {
+pub(crate) struct LaneConsumers {
     /// Lanes, highest priority first.
     all: Vec<Lane>,
     prefetch: usize,
@@ -179,7 +179,7 @@ struct Lane {
     resume_at: Option<Instant>,
 }
 
-impl Lanes {
+impl LaneConsumers {
     pub(crate) fn new(specs: &[LaneSpec], prefetch: usize) -> Self {
         let mut lanes = Self { all: Vec::new(), prefetch, turn: 0 };
         lanes.change(specs, prefetch);

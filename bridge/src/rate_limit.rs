@@ -9,15 +9,15 @@ use tokio::time::Instant;
 const BURST: Duration = Duration::from_millis(40);
 
 #[derive(Debug)]
-pub(crate) struct Pace(RateLimiter<Instant>);
+pub(crate) struct Throttle(RateLimiter<Instant>);
 
-impl Default for Pace {
+impl Default for Throttle {
     fn default() -> Self {
         Self(RateLimiter::new(BURST))
     }
 }
 
-impl Pace {
+impl Throttle {
     /// Returns the time at which the next message may be sent, if that is after `now`.
     pub(crate) fn wait_until(&self, now: Instant) -> Option<Instant> {
         self.0.wait_until(now)
@@ -45,12 +45,12 @@ mod tests {
         for (rates, expected) in
             [((Some(90.0), None), 90), ((Some(90.0), Some(5_000)), 50), ((Some(5e4), None), 50_000)]
         {
-            let mut pace = Pace::default();
+            let mut throttle = Throttle::default();
             let begun = Instant::now();
             let mut sent = 0;
             for now in (0..1_000).map(|ms| begun + Duration::from_millis(ms)) {
-                while pace.wait_until(now).is_none() {
-                    pace.spend(now, rates.0, rates.1, 100);
+                while throttle.wait_until(now).is_none() {
+                    throttle.spend(now, rates.0, rates.1, 100);
                     sent += 1;
                 }
             }

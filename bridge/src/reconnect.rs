@@ -6,7 +6,7 @@ use crate::{definition::BridgeDefinition, limits::STEADY};
 
 /// End of an attempt to connect, or of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Setback {
+pub(crate) enum LinkFailure {
     /// No link came about.
     Failed,
     /// The link was lost after this time.
@@ -41,26 +41,26 @@ impl Redial {
 
     /// Chooses the next address, and returns the pause. All addresses are tried between two pauses, which
     /// grow with decorrelated jitter (Brooker, "Exponential Backoff and Jitter", 2015).
-    pub(crate) fn handle(&mut self, setback: Setback, definition: &BridgeDefinition) -> Duration {
+    pub(crate) fn handle(&mut self, failure: LinkFailure, definition: &BridgeDefinition) -> Duration {
         let times = &definition.retry;
         let addresses = definition.address.0.len();
         let first = times.first().map_or(Duration::from_secs(1), |time| time.0);
         let longest =
             times.get(1).map_or(if times.is_empty() { Duration::from_secs(60) } else { first }, |time| time.0);
-        match setback {
-            Setback::Interrupted => {
+        match failure {
+            LinkFailure::Interrupted => {
                 self.failures = 0;
                 self.pause = Duration::ZERO;
                 self.between(first / 2, first)
             }
-            Setback::TakenOver => self.between(longest / 2, longest),
-            Setback::Lost(life) if life >= times.get(2).map_or(STEADY, |time| time.0) => {
+            LinkFailure::TakenOver => self.between(longest / 2, longest),
+            LinkFailure::Lost(life) if life >= times.get(2).map_or(STEADY, |time| time.0) => {
                 let next = (self.address + 1) % addresses;
                 self.reset();
                 self.address = if definition.prefer_first { 0 } else { next };
                 self.between(Duration::ZERO, first)
             }
-            Setback::Failed | Setback::Lost(_) => {
+            LinkFailure::Failed | LinkFailure::Lost(_) => {
                 self.address = (self.address + 1) % addresses;
                 self.failures = (self.failures + 1) % addresses;
                 if self.failures > 0 {
@@ -94,7 +94,7 @@ mod tests {
             let mut passed = Duration::ZERO;
             let mut rounds = 0;
             while passed < Duration::from_secs(3 * 24 * 3600) {
-                let round = [0; 3].map(|_| (redial.address, redial.handle(Setback::Failed, &definition)));
+                let round = [0; 3].map(|_| (redial.address, redial.handle(LinkFailure::Failed, &definition)));
                 assert_eq!(round[..2], [(0, Duration::ZERO), (1, Duration::ZERO)], "seed {seed}");
                 assert!((1.0..=60.0).contains(&round[2].1.as_secs_f64()), "seed {seed}: {round:?}");
                 passed += round[2].1;
@@ -102,7 +102,9 @@ mod tests {
             }
             assert!(rounds < 10_000, "seed {seed}: {rounds}");
             redial.address = 2;
-            assert!(redial.handle(Setback::Lost(STEADY), &definition) <= Duration::from_secs(1) && redial.address == 0);
+            assert!(
+                redial.handle(LinkFailure::Lost(STEADY), &definition) <= Duration::from_secs(1) && redial.address == 0
+            );
         }
     }
 
@@ -111,9 +113,9 @@ mod tests {
         let definition = BridgeDefinition { address: Addresses(vec![String::new(); 2]), ..BridgeDefinition::default() };
         let mut redial = Redial::new(1);
         assert_eq!(
-            (redial.handle(Setback::Lost(Duration::from_secs(1)), &definition), redial.address),
+            (redial.handle(LinkFailure::Lost(Duration::from_secs(1)), &definition), redial.address),
             (Duration::ZERO, 1)
         );
-        assert!(redial.handle(Setback::TakenOver, &definition) >= Duration::from_secs(30));
+        assert!(redial.handle(LinkFailure::TakenOver, &definition) >= Duration::from_secs(30));
     }
 }

@@ -23,14 +23,14 @@ use crate::{
     plan::Plan,
     stats::Report,
     status::BridgeStatus,
-    supervisor::{SYNCED, Supervisor, Surroundings},
+    supervisor::{BridgeServices, SYNCED, Supervisor},
 };
 
 /// Interval of the supervision at a lone node, and in a cluster, where the interval delays a take-over.
 const TICK: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(100));
 
 pub(crate) struct Registry {
-    pub(crate) around: Surroundings,
+    pub(crate) around: BridgeServices,
     pub(crate) state: Mutex<RegistryState>,
     me: Weak<Self>,
 }
@@ -90,7 +90,7 @@ async fn supervise(registry: Arc<Registry>) {
 }
 
 impl Registry {
-    pub(crate) fn start(around: Surroundings, configured: Vec<(String, BridgeDefinition)>) -> Arc<Self> {
+    pub(crate) fn start(around: BridgeServices, configured: Vec<(String, BridgeDefinition)>) -> Arc<Self> {
         let registry = Arc::new_cyclic(|me| Self { around, state: Mutex::default(), me: me.clone() });
         registry.reconfigure(configured);
         primer::internal::system::spawn(supervise(Arc::clone(&registry)));
@@ -109,7 +109,7 @@ impl Registry {
         let node = self.around.broker.node();
         let until = Instant::now() + deadline;
         let request =
-            RunRequest::Stop { until, sends_backlog: node.backend().journal().is_none() && node.cluster().is_none() };
+            RunRequest::Stop { until, sends_backlog: node.backend().storage().is_none() && node.cluster().is_none() };
         let tasks: Vec<JoinHandle<()>> = {
             let mut state = self.state.lock();
             state.is_stopped = true;

@@ -15,8 +15,8 @@ use crate::{
     link::{Closing, Link, Memory},
     outbox,
     plan::Plan,
-    reconnect::{Redial, Setback},
-    sink::{Batcher, Experience},
+    reconnect::{LinkFailure, Redial},
+    sink::{Batcher, RemoteHistory},
     status::Phase,
 };
 
@@ -35,7 +35,7 @@ pub(crate) struct Runner {
     /// Interval of the probes of the first address.
     failback: Duration,
     /// Knowledge about the remote of a sink.
-    experience: Experience,
+    history: RemoteHistory,
 }
 
 /// Meaning of new orders for a connection.
@@ -62,7 +62,7 @@ impl Runner {
             memory,
             dialects: Vec::new(),
             failback: FAILBACK.first,
-            experience: Experience::default(),
+            history: RemoteHistory::default(),
         }
     }
 
@@ -84,8 +84,8 @@ impl Runner {
                     next_change(&mut self.changes, &mut self.orders, self.index).await;
                 }
                 RunRequest::Run => {
-                    if let Some((why, setback, least)) = self.attempt(&plan).await {
-                        self.back_off(&plan, why, setback, least).await;
+                    if let Some((why, failure, least)) = self.attempt(&plan).await {
+                        self.back_off(&plan, why, failure, least).await;
                     }
                 }
             }
@@ -94,7 +94,7 @@ impl Runner {
     }
 
     /// Connects and runs until the connection ends. Returns the reason, and the least pause that the remote asks for.
-    async fn attempt(&mut self, plan: &Arc<Plan>) -> Option<(String, Setback, Duration)> {
+    async fn attempt(&mut self, plan: &Arc<Plan>) -> Option<(String, LinkFailure, Duration)> {
         self.await_messages(plan).await?;
         let bridge = Arc::clone(&self.bridge);
         let endpoint = &plan.endpoints[self.redial.address];
@@ -112,14 +112,14 @@ impl Runner {
             self.caller(&bridge, plan, self.redial.address, &client_id).connect(self.dialects[self.redial.address]);
         let mut opened = match self.unless_closed(connecting).await? {
             Ok(opened) => opened,
-            Err(why) => return Some((why, Setback::Failed, Duration::ZERO)),
+            Err(why) => return Some((why, LinkFailure::Failed, Duration::ZERO)),
         };
         loop {
             match self.serve(plan, &client_id, opened).await {
                 (_, Some(first)) if self.orders.request == RunRequest::Run && plan.connects_like(&self.orders.plan) => {
                     opened = first;
                 }
-                (end, _) => return end.map(|(why, setback)| (why, setback, Duration::ZERO)),
+                (end, _) => return end.map(|(why, failure)| (why, failure, Duration::ZERO)),
             }
             self.redial.reset();
             self.failback = FAILBACK.after(self.failback);
@@ -132,7 +132,7 @@ impl Runner {
         plan: &Plan,
         client_id: &str,
         opened: Opened,
-    ) -> (Option<(String, Setback)>, Option<Opened>) {
+    ) -> (Option<(String, LinkFailure)>, Option<Opened>) {
         let bridge = Arc::clone(&self.bridge);
         let address = self.redial.address;
         let terms = opened.terms;
@@ -192,10 +192,10 @@ impl Runner {
     }
 
     /// Sends to a sink until a write fails.
-    async fn write_batches(&mut self, plan: &Plan) -> Option<(String, Setback, Duration)> {
+    async fn write_batches(&mut self, plan: &Plan) -> Option<(String, LinkFailure, Duration)> {
         let bridge = Arc::clone(&self.bridge);
         let begun = Instant::now();
-        let mut batcher = Batcher::new(&bridge, self.index, &self.orders, self.redial.address, self.experience);
+        let mut batcher = Batcher::new(&bridge, self.index, &self.orders, self.redial.address, self.history);
         let is_stand_in = self.redial.address > 0 && plan.definition.prefer_first;
         let result = loop {
             tokio::select! {
@@ -211,14 +211,14 @@ impl Runner {
                 }
             }
         };
-        self.experience = batcher.experience;
-        let setback = if batcher.has_progress() { Setback::Interrupted } else { Setback::Failed };
-        result.err().filter(|_| plan.connects_like(&self.orders.plan)).map(|(why, least)| (why, setback, least))
+        self.history = batcher.history;
+        let failure = if batcher.has_progress() { LinkFailure::Interrupted } else { LinkFailure::Failed };
+        result.err().filter(|_| plan.connects_like(&self.orders.plan)).map(|(why, least)| (why, failure, least))
     }
 
-    async fn back_off(&mut self, plan: &Plan, why: String, setback: Setback, least: Duration) {
+    async fn back_off(&mut self, plan: &Plan, why: String, failure: LinkFailure, least: Duration) {
         let shown = &plan.endpoints[self.redial.address].shown;
-        let pause = self.redial.handle(setback, &plan.definition);
+        let pause = self.redial.handle(failure, &plan.definition);
         let retry_at = Instant::now() + pause.max(least);
         self.bridge.show(self.index, |state| {
             state.problems.clear();

@@ -1,18 +1,18 @@
-//! Figures of a bridge for people: rates and forecasts, the status, the alarms, and the topics below `$SYS`.
+//! Statistics of a bridge for people: rates and forecasts, the status, the alarms, and the topics below `$SYS`.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use primer::{
-    Full, Keeping,
+    Durability, Full,
     info::QueueInfo,
-    internal::frontend::{Journal, name::DEAD},
+    internal::frontend::{NodeStorage, name::DEAD},
 };
 use primer_broker::{
     access::Action,
     bridging::Bridging,
     diagnostics::model::{Finding, Severity},
 };
-use primer_core::readable::span;
+use primer_core::humanize::span;
 use tokio::time::Instant;
 
 use crate::{
@@ -42,7 +42,7 @@ struct Rates {
     acknowledged: f64,
 }
 
-/// Memory of a bridge's figures.
+/// Memory of a bridge's statistics.
 #[derive(Debug)]
 pub(crate) struct Report {
     rates: BTreeMap<String, Rates>,
@@ -141,8 +141,8 @@ impl Report {
         status.out_rate += rates.acknowledged;
         let growth = rates.pushed - rates.acknowledged;
         if growth > 0.001 && info.messages > status.in_flight {
-            let journal = lane.queue.node().backend().journal().filter(|_| info.definition.sync != Keeping::Memory);
-            let disk_ms = journal.and_then(|journal| disk_lasts_ms(journal, &info));
+            let storage = lane.queue.node().backend().storage().filter(|_| info.definition.sync != Durability::Memory);
+            let disk_ms = storage.and_then(|storage| disk_lasts_ms(storage, &info));
             status.full_ms = [status.full_ms, room_lasts_ms(&info, growth), disk_ms].into_iter().flatten().min();
         }
         let paused = info.is_paused.then(|| format!("the outbox is paused: `primer queue resume {}`", info.name));
@@ -257,9 +257,9 @@ fn room_lasts_ms(lane: &QueueInfo, growth: f64) -> Option<u64> {
 }
 
 /// Returns the time until the disk has no room for a growing lane.
-fn disk_lasts_ms(journal: &Journal, lane: &QueueInfo) -> Option<u64> {
-    let is_refused = lane.counts.refused > 0 && journal.is_above(75);
-    if lane.has_trimmed || is_refused { Some(0) } else { journal.full_in_ms() }
+fn disk_lasts_ms(storage: &NodeStorage, lane: &QueueInfo) -> Option<u64> {
+    let is_refused = lane.counts.refused > 0 && storage.is_above(75);
+    if lane.has_trimmed || is_refused { Some(0) } else { storage.full_in_ms() }
 }
 
 /// Returns the alarms of a bridge.

@@ -28,7 +28,7 @@ const PRESENCE: &str = "presence";
 
 /// Services that all bridges of a broker use.
 #[derive(Clone)]
-pub(crate) struct Surroundings {
+pub(crate) struct BridgeServices {
     pub(crate) broker: Bridging,
     pub(crate) dialer: Dialer,
     /// Seed of the pauses between attempts.
@@ -69,7 +69,7 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(crate) fn new(around: &Surroundings, name: &str, plan: Plan, is_local: bool) -> Result<Self, QueueError> {
+    pub(crate) fn new(around: &BridgeServices, name: &str, plan: Plan, is_local: bool) -> Result<Self, QueueError> {
         let orders = Orders {
             plan: Arc::new(plan),
             lanes: Arc::default(),
@@ -155,7 +155,7 @@ impl Supervisor {
             let _ = self.bridge.broker.node().delete_queue(lane.queue.name());
         }
         for lane in lanes.iter().filter(|_| self.is_in_charge()) {
-            let idle = lane.queue.info().groups.into_iter().filter(|one| one.figures.consumers == 0);
+            let idle = lane.queue.info().groups.into_iter().filter(|one| one.stats.consumers == 0);
             let others = idle.filter(|one| one.name != lane.group.name());
             others.filter_map(|one| lane.queue.group(&one.name).ok()).for_each(Group::remove);
         }

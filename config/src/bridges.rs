@@ -187,7 +187,7 @@ fn check_name(key: &str, example: &impl Serialize) -> Result<(), String> {
     if known.contains(&key) {
         return Ok(());
     }
-    if let Some(new) = primer_core::renamed::setting(key).filter(|new| known.contains(new)) {
+    if let Some(new) = primer_core::renamed_settings::setting(key).filter(|new| known.contains(new)) {
         return Err(format!("this key is now called `{new}`"));
     }
     // mosquitto has many of these keys with a prefix.

@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use crate::{Flags, Settings, explain, testing::Imagined};
+use crate::{Flags, Settings, explain, testing::FakeMachine};
 
 const CLOUD: &str = r#"[bridges.cloud]
 address = ["mqtts://one.example", "wss://two.example/mqtt?token=secret"]
@@ -28,7 +28,7 @@ to = "do/#"
 "#;
 
 fn load(text: &str) -> Result<Settings, String> {
-    Imagined::default().file("primer.toml", text).load(&Flags::default()).map_err(|faults| faults.to_string())
+    FakeMachine::default().file("primer.toml", text).load(&Flags::default()).map_err(|faults| faults.to_string())
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_bridge_is_read_with_its_mappings() {
 #[test]
 fn an_included_file_replaces_a_bridge_and_its_paths_begin_at_its_folder() {
     let later = "[bridges.cloud]\naddress = \"mqtts://h\"\ncafile = \"ca.crt\"\npassword_file = \"/p\"";
-    let machine = Imagined::default().file("primer.toml", &format!("include = \"d/*.toml\"\n{CLOUD}"));
+    let machine = FakeMachine::default().file("primer.toml", &format!("include = \"d/*.toml\"\n{CLOUD}"));
     let settings = machine.file("d/a.toml", later).load(&Flags::default()).unwrap();
     let cloud = &settings.bridges[0].1;
     assert_eq!(cloud.cafile.as_deref(), Some(Path::new("d/ca.crt")));

@@ -9,7 +9,7 @@ use crate::{
     mosquitto,
     problem::Origin,
     queues::{key_of, table_key},
-    schema::{Default, Takes, Transport, variable_of},
+    schema::{Default, FlagArgument, Transport, variable_of},
     suggestion::nearest,
 };
 
@@ -170,9 +170,9 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
     if let Some(flag) = key.flag {
         line(
             "option",
-            &match flag.takes {
-                Takes::Value(value) => format!("--{} {value}", flag.long),
-                Takes::Nothing { value, .. } => format!("--{} (for {value})", flag.long),
+            &match flag.argument {
+                FlagArgument::Value(value) => format!("--{} {value}", flag.long),
+                FlagArgument::Nothing { value, .. } => format!("--{} (for {value})", flag.long),
             },
         );
     }

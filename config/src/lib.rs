@@ -39,7 +39,7 @@ pub use self::{
 
 /// Kind of file that a path leads to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Thing {
+pub enum FileKind {
     /// Anything but a folder.
     File,
     /// A folder.
@@ -61,7 +61,7 @@ pub trait Machine {
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
 
     /// Returns the kind of file at a path; `None` if the path does not exist.
-    fn look(&self, path: &Path) -> Option<Thing>;
+    fn look(&self, path: &Path) -> Option<FileKind>;
 
     /// Returns the size of the memory in bytes.
     fn memory_bytes(&self) -> u64;

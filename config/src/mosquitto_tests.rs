@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use super::{FileCopy, Service, import, import_for};
-use crate::{Flags, testing::Imagined};
+use crate::{Flags, testing::FakeMachine};
 
 fn imported(text: &str) -> (String, String) {
-    let machine = Imagined::default().file("m.conf", text);
+    let machine = FakeMachine::default().file("m.conf", text);
     let imported = import(Path::new("m.conf"), &machine).unwrap_or_else(|faults| panic!("{text}: {faults}"));
     let notes: Vec<String> = imported.notes.iter().map(ToString::to_string).collect();
     let body: Vec<&str> = imported.toml.lines().filter(|line| !line.starts_with('#') && !line.is_empty()).collect();
@@ -173,12 +173,12 @@ fn lines_that_are_wrong_are_faults() {
         ("some_other_thing 1", "m.conf:1: some_other_thing: mosquitto has no such word: take the line out"),
         ("max_connections 1 2\n", "m.conf:1: max_connections: `1 2` is not"),
     ] {
-        let machine = Imagined::default().file("m.conf", text);
+        let machine = FakeMachine::default().file("m.conf", text);
         let faults = import(Path::new("m.conf"), &machine).map(|it| it.toml).unwrap_err().to_string();
         assert!(faults.contains(fault), "{text}\n{faults}");
         assert!(!faults.lines().any(|line| !line.starts_with("m.conf:")), "{faults}");
     }
-    let faults = import(Path::new("none.conf"), &Imagined::default()).map(|it| it.toml).unwrap_err().to_string();
+    let faults = import(Path::new("none.conf"), &FakeMachine::default()).map(|it| it.toml).unwrap_err().to_string();
     assert!(faults.starts_with("none.conf: cannot read it"), "{faults}");
 }
 
@@ -237,7 +237,8 @@ fn the_listeners_of_an_unknown_plugin_are_off() {
 #[test]
 fn included_files_have_the_order_and_the_listeners_that_they_have_in_mosquitto() {
     let with = |main: &str, files: [(&str, &str); 2]| {
-        let machine = Imagined::default().folder("/d").file("/p", "").file("m.conf", &format!("{main}include_dir /d"));
+        let machine =
+            FakeMachine::default().folder("/d").file("/p", "").file("m.conf", &format!("{main}include_dir /d"));
         let machine = files.iter().fold(machine, |machine, (name, text)| machine.file(name, text));
         import(Path::new("m.conf"), &machine).unwrap()
     };
@@ -261,7 +262,7 @@ fn go_auth_with_a_service_for_logins_becomes_the_hook() {
 fn what_behaves_differently_comes_first() {
     let text = "autosave_interval 1\nmax_queued_messages 0\nlog_dest syslog\nconnection a\naddress h\nbridge_psk 00\n\
                 allow_zero_length_clientid false";
-    let machine = Imagined::default().file("m.conf", text);
+    let machine = FakeMachine::default().file("m.conf", text);
     let imported = import(Path::new("m.conf"), &machine).unwrap();
     let told = imported.told();
     let begun: Vec<&str> = told.lines().map(|line| line.split(": ").nth(1).unwrap_or(line)).collect();
@@ -295,7 +296,7 @@ user mosquitto
 max_inflight_messages 40
 password_file /etc/mosquitto/passwd
 ";
-    let machine = Imagined::default()
+    let machine = FakeMachine::default()
         .file("/etc/mosquitto/mosquitto.conf", text)
         .file("/etc/mosquitto/conf.d/20-tls.conf", "listener 8883\ncertfile /c\nkeyfile /k\n")
         .file("/etc/mosquitto/conf.d/10-plain.conf", "listener 1883 127.0.0.1\n")
@@ -324,7 +325,7 @@ fn a_service_gets_copies_of_what_only_mosquitto_may_read() {
                 keyfile /etc/mosquitto/private/server.pem\nlistener 9001\nprotocol websockets\n\
                 certfile /etc/mosquitto/certs/server.pem\nkeyfile /etc/mosquitto/private/server.pem\n\
                 listener 0 /run/mosquitto/m.sock\n";
-    let machine = Imagined::default().file("m.conf", text);
+    let machine = FakeMachine::default().file("m.conf", text);
     let imported = import_for(Path::new("m.conf"), &machine, Some(&Service::default())).unwrap();
     let copies = [
         ("/etc/mosquitto/passwd", "/etc/primer/passwd"),
@@ -348,7 +349,7 @@ fn a_service_gets_copies_of_what_only_mosquitto_may_read() {
 /// The socket for operators is a listener as well, but does not replace mosquitto's implicit local listener.
 #[test]
 fn a_service_listens_on_this_machine_where_mosquitto_does() {
-    let machine = Imagined::default().file("m.conf", "");
+    let machine = FakeMachine::default().file("m.conf", "");
     let imported = import_for(Path::new("m.conf"), &machine, Some(&Service::default())).unwrap();
     assert!(imported.toml.contains("[listeners.tcp.default]\nbind = \"localhost:1883\""), "{}", imported.toml);
 }

@@ -67,13 +67,13 @@ pub(crate) fn table_key(section: &str, pattern: &str) -> String {
 mod tests {
     use std::fs;
 
-    use crate::{Flags, QueueRule, testing::Imagined};
+    use crate::{Flags, QueueRule, testing::FakeMachine};
 
     use super::*;
 
     fn read(text: &str) -> Result<Vec<QueueRule>, String> {
         let flags = Flags { queues: Some("q.toml".into()), ..Flags::default() };
-        let settings = Imagined::default().file("q.toml", text).load(&flags).map_err(|faults| faults.to_string())?;
+        let settings = FakeMachine::default().file("q.toml", text).load(&flags).map_err(|faults| faults.to_string())?;
         Ok(settings.effective.queues().cloned().collect())
     }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt::Write, fs, path::Path};
 use crate::{
     Flags, Origin, explain,
     schema::{Default, Form, Key, Transport, sections},
-    testing::Imagined,
+    testing::FakeMachine,
 };
 
 const LINE_CHARS_MAX: usize = 118;
@@ -137,7 +137,7 @@ fn the_file_in_the_repository_is_the_one_of_the_structs() {
 
 #[test]
 fn as_it_is_it_changes_nothing_and_says_everything() {
-    let machine = Imagined::default().file("primer.toml", &text());
+    let machine = FakeMachine::default().file("primer.toml", &text());
     let settings = machine.load(&Flags::default()).unwrap();
     assert_eq!(explain::overview(&settings, false), "");
     // Without the comment marks, each line sets a key.
@@ -162,7 +162,7 @@ fn as_it_is_it_changes_nothing_and_says_everything() {
         "devices-ca.crt",
         "devices-ca.key",
     ];
-    let machine = names.iter().fold(Imagined::default().folder("rules"), |machine, name| machine.file(name, ""));
+    let machine = names.iter().fold(FakeMachine::default().folder("rules"), |machine, name| machine.file(name, ""));
     // The broker refuses the secret that the sample shows.
     let machine = machine.file("primer.toml", &uncommented.replace("a-long-random-secret", "a-secret-of-our-own"));
     let settings = machine.load(&Flags::default()).unwrap();

@@ -5,10 +5,10 @@ use std::net::Ipv4Addr;
 use primer_broker::options::{Bind, CertificateName};
 
 use super::*;
-use crate::{explain, testing::Imagined};
+use crate::{explain, testing::FakeMachine};
 
-fn with(text: &str) -> Imagined {
-    Imagined::default().file("primer.toml", text)
+fn with(text: &str) -> FakeMachine {
+    FakeMachine::default().file("primer.toml", text)
 }
 
 fn flags(keys: &[(&str, &str)]) -> Flags {
@@ -20,7 +20,7 @@ fn load_text(text: &str) -> Settings {
     with(text).load(&Flags::default()).unwrap_or_else(|faults| panic!("{text}: {faults}"))
 }
 
-fn faults(machine: &Imagined) -> String {
+fn faults(machine: &FakeMachine) -> String {
     machine.load(&Flags::default()).map(|_| ()).unwrap_err().to_string()
 }
 
@@ -36,7 +36,7 @@ fn binds(settings: &Settings) -> Vec<String> {
 
 #[test]
 fn nothing_said_is_the_broker_s_own_defaults() {
-    let settings = Imagined::default().load(&Flags::default()).unwrap();
+    let settings = FakeMachine::default().load(&Flags::default()).unwrap();
     assert_eq!(binds(&settings), ["tcp:default 127.0.0.1:1883", "tcp:default [::1]:1883?"]);
     let mut broker = settings.broker.clone();
     let defaults = Options::default();
@@ -49,7 +49,7 @@ fn nothing_said_is_the_broker_s_own_defaults() {
     assert_eq!((settings.log.level.as_str(), settings.log.is_json), ("info", false));
     assert_eq!((settings.rules, settings.drain_timeout), (None, Duration::from_secs(5)));
     let stored = load_text("[storage]\ndirectory = 'd'").broker.data.unwrap();
-    let defaults = journal::Options { budget_bytes: 512 << 20, ..journal::Options::default() };
+    let defaults = storage::Options { budget_bytes: 512 << 20, ..storage::Options::default() };
     assert_eq!(format!("{:?}", stored.store), format!("{defaults:?}"), "half of what is free");
     assert_eq!(stored.directory, Path::new("d"));
 }
@@ -61,7 +61,7 @@ fn the_limit_of_the_disk_has_room_for_what_is_there() {
     const MIB: u64 = 1 << 20;
     let limit = |free, used| {
         let machine =
-            Imagined::default().file("primer.toml", "[storage]\ndirectory = 'd'").disk(free * MIB, used * MIB);
+            FakeMachine::default().file("primer.toml", "[storage]\ndirectory = 'd'").disk(free * MIB, used * MIB);
         machine.load(&Flags::default()).unwrap().broker.data.unwrap().store.budget_bytes / MIB
     };
     assert_eq!(limit(150, 0), 75);
@@ -181,7 +181,7 @@ path = '/m'\norigins = ['https://a']
 [listeners.unix.here]\nbind = 's'\nmode = '0600'
 [access]\nusers = ['a:b']
 ";
-    let machine = Imagined::default()
+    let machine = FakeMachine::default()
         .file("etc/primer.toml", text)
         .file("etc/c", "")
         .file("/k", "")
@@ -254,7 +254,7 @@ fn port_and_bind_are_about_the_default_listener_alone() {
         let settings = with(text).load(&flags).unwrap();
         assert_eq!(binds(&settings), wanted, "{text} {flags:?}");
     }
-    let machine = Imagined::default().variable("PRIMER_PORT", "9").variable("PRIMER_BIND", "0.0.0.0, [::1]");
+    let machine = FakeMachine::default().variable("PRIMER_PORT", "9").variable("PRIMER_BIND", "0.0.0.0, [::1]");
     let settings = machine.load(&Flags::default()).unwrap();
     assert_eq!(binds(&settings), ["tcp:default 0.0.0.0:9", "tcp:default [::1]:9"]);
     let settings = machine.load(&bind(Some(8), &[])).unwrap();
@@ -263,7 +263,7 @@ fn port_and_bind_are_about_the_default_listener_alone() {
 
 #[test]
 fn variables_reach_everything_and_a_slip_is_refused() {
-    let machine = Imagined::default()
+    let machine = FakeMachine::default()
         .file("secrets", "ann:1\nbob:2,3\r\n")
         .file("pw", "")
         .variable("PRIMER_LISTENERS__TCP__DEFAULT__BIND", "0.0.0.0:1")
@@ -318,7 +318,7 @@ fn variables_reach_everything_and_a_slip_is_refused() {
         ("PRIMER_JWT_SECRET", "s", "did you mean PRIMER_JWT__SECRET?"),
         ("PRIMER_JWKS_URL", "http://a/", "did you mean PRIMER_JWT__JWKS_URL?"),
     ] {
-        let loaded = Imagined::default().file("pw", "").variable(name, value).load(&Flags::default());
+        let loaded = FakeMachine::default().file("pw", "").variable(name, value).load(&Flags::default());
         match loaded {
             Ok(_) => assert!(says.is_empty(), "{name}={value} is read"),
             Err(faults) => {
@@ -585,7 +585,7 @@ fn a_reload_knows_what_it_can_take() {
 
 #[test]
 fn a_word_of_mosquitto_s_and_the_last_part_of_a_key_are_explained() {
-    let machine = Imagined::default();
+    let machine = FakeMachine::default();
     let settings = machine.load(&Flags::default()).unwrap();
     for (word, texts) in [
         (
@@ -622,7 +622,7 @@ fn a_word_of_mosquitto_s_and_the_last_part_of_a_key_are_explained() {
 #[test]
 fn a_file_in_mosquitto_s_words_is_told_as_one() {
     for (text, line) in [("listener 1883\nallow_anonymous true\n", 1), ("# mine\n\nport 1883\n", 3)] {
-        let faults = Imagined::default().file("primer.toml", text).load(&Flags::default()).unwrap_err().to_string();
+        let faults = FakeMachine::default().file("primer.toml", text).load(&Flags::default()).unwrap_err().to_string();
         let says = format!(
             "primer.toml:{line}: this looks like a mosquitto.conf: `primer import primer.toml` makes a \
                             configuration of it"
@@ -636,7 +636,7 @@ fn a_file_in_mosquitto_s_words_is_told_as_one() {
         ("other 1\n", "primer.toml:1: column "),
         ("port = = 1\n", "primer.toml:1: column "),
     ] {
-        let faults = Imagined::default().file("primer.toml", text).load(&Flags::default()).unwrap_err().to_string();
+        let faults = FakeMachine::default().file("primer.toml", text).load(&Flags::default()).unwrap_err().to_string();
         assert!(faults.contains(says), "{text}: {faults}");
     }
 }
@@ -644,7 +644,8 @@ fn a_file_in_mosquitto_s_words_is_told_as_one() {
 #[test]
 fn a_faulty_line_does_not_show_its_secret() {
     for text in ["[jwt]\nsecret = hush", "hook.authorization = hush", "[hook]\nurl = ['https://a/?key=hush']"] {
-        let faults = Imagined::default().file("primer.toml", text).load(&Flags::default()).err().unwrap().to_string();
+        let faults =
+            FakeMachine::default().file("primer.toml", text).load(&Flags::default()).err().unwrap().to_string();
         assert!(!faults.contains("hush"), "{faults}");
     }
 }

@@ -6,11 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{Faults, Flags, Machine, Settings, Thing, load};
+use crate::{Faults, FileKind, Flags, Machine, Settings, load};
 
 /// Machine with the files, folders and variables that a test adds.
 #[derive(Debug, Default)]
-pub(crate) struct Imagined {
+pub(crate) struct FakeMachine {
     files: BTreeMap<PathBuf, String>,
     folders: BTreeSet<PathBuf>,
     variables: BTreeMap<String, String>,
@@ -19,7 +19,7 @@ pub(crate) struct Imagined {
     pub(crate) log_bytes: u64,
 }
 
-impl Imagined {
+impl FakeMachine {
     pub(crate) fn file(mut self, name: &str, text: &str) -> Self {
         let path = PathBuf::from(name);
         self.folders.extend(path.parent().filter(|folder| !folder.as_os_str().is_empty()).map(Path::to_owned));
@@ -55,7 +55,7 @@ impl Imagined {
     }
 }
 
-impl Machine for Imagined {
+impl Machine for FakeMachine {
     fn read(&self, file: &Path) -> io::Result<String> {
         self.files.get(file).cloned().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
     }
@@ -67,9 +67,9 @@ impl Machine for Imagined {
         Ok(self.files.keys().filter(|file| file.parent() == Some(folder)).rev().cloned().collect())
     }
 
-    fn look(&self, path: &Path) -> Option<Thing> {
+    fn look(&self, path: &Path) -> Option<FileKind> {
         let is_file = self.files.contains_key(path);
-        is_file.then_some(Thing::File).or_else(|| self.folders.contains(path).then_some(Thing::Folder))
+        is_file.then_some(FileKind::File).or_else(|| self.folders.contains(path).then_some(FileKind::Folder))
     }
 
     fn memory_bytes(&self) -> u64 {

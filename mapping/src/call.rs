@@ -33,7 +33,7 @@ const BYTES_A_LOOK: usize = 64 << 10;
 
 /// Inputs, limits and results of one call.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct CallState {
     /// Start of the call, in milliseconds since 1970.
     pub(crate) now_unix_ms: u64,
     /// State of the rule.
@@ -57,9 +57,9 @@ pub(crate) struct Call {
 
 /// Handle through which native functions get the call from the engine.
 #[derive(Debug, Clone)]
-pub(crate) struct CallHandle(pub(crate) Arc<Mutex<Call>>);
+pub(crate) struct CallHandle(pub(crate) Arc<Mutex<CallState>>);
 
-impl Call {
+impl CallState {
     pub(crate) fn idle() -> Self {
         Self {
             now_unix_ms: 0,
@@ -219,7 +219,7 @@ fn too_much(what: &str) -> Box<EvalAltResult> {
 /// There is no call, because the script is being loaded, or another native function holds the call.
 pub(crate) fn with_call<R>(
     ctx: &NativeCallContext<'_>,
-    act: impl FnOnce(&mut Call) -> R,
+    act: impl FnOnce(&mut CallState) -> R,
 ) -> Result<R, Box<EvalAltResult>> {
     let handle = ctx.tag().and_then(Dynamic::read_lock::<CallHandle>);
     let Some(handle) = handle else {
@@ -236,7 +236,7 @@ pub(crate) fn with_call<R>(
 /// Charges bytes produced by a native function to the current call. Does nothing while a file is loaded.
 ///
 /// # Errors
-/// See [`Call::charge`].
+/// See [`CallState::charge`].
 pub(crate) fn charge(ctx: &NativeCallContext<'_>, bytes: usize) -> Result<(), Box<EvalAltResult>> {
     match ctx.tag().and_then(Dynamic::read_lock::<CallHandle>) {
         Some(_) => with_call(ctx, |call| call.charge(bytes, ctx.call_position()))?,

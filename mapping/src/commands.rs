@@ -19,7 +19,7 @@ primer::internal::commands! {
     Reads "listFunctions": ListFunctions => FunctionList;
     Reads "listResting": ListResting => Resting;
     Changes "reload": Reload => ReloadReport;
-    Reads "stats": GetStats => FiguresByRule;
+    Reads "stats": GetStats => StatusByRule;
     Reads "history": GetHistory => RuleHistory;
     Reads "trace": TraceRules => RuleCalls;
     Reads "getState": GetState => StateEntries;
@@ -139,13 +139,13 @@ pub struct RuleRow {
     pub targets: Vec<String>,
     /// Backlog and counters.
     #[serde(flatten)]
-    pub figures: RuleFigures,
+    pub status: RuleStatus,
 }
 
 /// Backlog and counters of a rule.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct RuleFigures {
+pub struct RuleStatus {
     /// Number of messages that wait for a rule of stage `queued`.
     pub waiting: Option<u64>,
     /// True if the rule rests at a node, because too many calls have reached a limit.
@@ -158,9 +158,9 @@ pub struct RuleFigures {
 
 /// Figures of rules.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct FiguresByRule {
+pub struct StatusByRule {
     /// Figures by identifier.
-    pub rules: BTreeMap<String, RuleFigures>,
+    pub rules: BTreeMap<String, RuleStatus>,
     /// Nodes that have not answered, and so do not count.
     #[serde(default)]
     pub missing: Vec<String>,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use primer_core::{address::QUEUE, queue::name};
 
-pub use self::stats::Figures;
+pub use self::stats::DryRunStats;
 use crate::{
     executor::{CallOptions, CallResult},
     message::{Msg, Stage},
@@ -53,7 +53,7 @@ pub type Observe<'o> = &'o mut dyn FnMut(&Rule, &Msg, &CallResult);
 struct RuleRun<'s> {
     rule: &'s Arc<Rule>,
     state: RuleState,
-    figures: Figures,
+    stats: DryRunStats,
 }
 
 /// Dry run of a set of rules.
@@ -74,7 +74,11 @@ impl<'s> DryRun<'s> {
     pub fn new(set: &'s Ruleset, only: Option<&'s str>) -> Self {
         let run = |rule: &'s Arc<Rule>| {
             let limits = rule.limits();
-            RuleRun { rule, state: RuleState::new(limits.state_keys, limits.state_bytes), figures: Figures::default() }
+            RuleRun {
+                rule,
+                state: RuleState::new(limits.state_keys, limits.state_bytes),
+                stats: DryRunStats::default(),
+            }
         };
         Self { set, runs: set.rules().iter().map(run).collect(), only, is_traced: false, seen: 0, now_unix_ms: 0 }
     }
@@ -85,10 +89,10 @@ impl<'s> DryRun<'s> {
         self.seen
     }
 
-    /// Returns the rules of the run with their figures.
-    pub fn figures(&self) -> impl Iterator<Item = (&Rule, &Figures)> {
+    /// Returns the rules of the run with their statistics.
+    pub fn stats(&self) -> impl Iterator<Item = (&Rule, &DryRunStats)> {
         let is_wanted = |run: &&RuleRun<'_>| self.only.is_none_or(|only| only == run.rule.id());
-        self.runs.iter().filter(is_wanted).map(|run| (&**run.rule, &run.figures))
+        self.runs.iter().filter(is_wanted).map(|run| (&**run.rule, &run.stats))
     }
 
     /// Returns the time of the newest message, in milliseconds since 1970.
@@ -131,7 +135,8 @@ impl<'s> DryRun<'s> {
             To::Queue => given.message.clone(),
             To::All => {
                 self.see();
-                // The source has the message as the ingress left it. Ingress rules are called for their figures only.
+                // The source has the message as the ingress left it. Ingress rules are called for their statistics
+                // only.
                 self.pass(&given.message, observe);
                 given.message.clone()
             }
@@ -154,14 +159,14 @@ impl<'s> DryRun<'s> {
         self.seen += 1;
         let Some(index) = self.runs.iter().position(|run| run.rule.id() == id) else { return };
         if let Some(run) = self.runs.get_mut(index) {
-            run.figures.messages += 1;
+            run.stats.messages += 1;
         }
         self.call(index, message, observe);
     }
 
     fn see(&mut self) {
         self.seen += 1;
-        self.runs.iter_mut().for_each(|run| run.figures.messages += 1);
+        self.runs.iter_mut().for_each(|run| run.stats.messages += 1);
     }
 
     /// Calls the rules of stage `ingress`. Returns the message that goes on, if one does.
@@ -207,7 +212,7 @@ impl<'s> DryRun<'s> {
         let now_unix_ms = if origin.is_silent { self.now_unix_ms } else { origin.time_unix_ms };
         let how = CallOptions { now_unix_ms, running_ms: self.now_unix_ms, is_traced: self.is_traced };
         let called = run.rule.call(message, &mut run.state, how);
-        run.figures.add(message, &called);
+        run.stats.add(message, &called);
         // A rule that waits for silence only notes most messages. Such a call is no case to be looked at.
         let is_noted = run.rule.silence().is_some() && called.operations == 0 && called.result.is_ok();
         if !is_noted {
@@ -253,7 +258,7 @@ mod tests {
     }
 
     fn counts(run: &DryRun<'_>) -> Vec<(String, u64, u64)> {
-        run.figures().map(|(rule, figures)| (rule.id().to_owned(), figures.calls, figures.failed())).collect()
+        run.stats().map(|(rule, stats)| (rule.id().to_owned(), stats.calls, stats.failed())).collect()
     }
 
     fn case(id: &str, calls: u64, failures: u64) -> (String, u64, u64) {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::{
     builtins::Outcome,
-    call::{Call, CallHandle},
+    call::{CallHandle, CallState},
     failure::{Failure, FailureReason, Fault},
     limits::Limits,
     message::{Msg, Stage},
@@ -103,14 +103,14 @@ pub(crate) type Constants = Shared<rhai::Locked<std::collections::BTreeMap<rhai:
 struct CallContext {
     scope: Scope<'static>,
     caches: Caches,
-    call: Arc<Mutex<Call>>,
+    call: Arc<Mutex<CallState>>,
     /// Handle of `call`, passed to the engine as its tag.
     tag: Dynamic,
 }
 
 impl CallContext {
     fn new() -> Self {
-        let call = Arc::new(Mutex::new(Call::idle()));
+        let call = Arc::new(Mutex::new(CallState::idle()));
         let tag = Dynamic::from(CallHandle(Arc::clone(&call)));
         Self { scope: Scope::new(), caches: Caches::new(), call, tag }
     }

@@ -93,7 +93,7 @@ impl Ruleset {
 
     /// Returns true if a rule of stage `ingress` matches a topic.
     #[must_use]
-    pub fn guards(&self, topic: &str) -> bool {
+    pub fn has_ingress_rule(&self, topic: &str) -> bool {
         let mut is_wanted = false;
         if !self.ingress.is_empty() {
             self.ingress.matching(topic, |_| is_wanted = true);

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use rhai::{Dynamic, Engine, Scope};
 
 use crate::{
-    call::{Call, CallHandle},
+    call::{CallHandle, CallState},
     functions,
     limits::Limits,
     lookup::{self, Lookups},
@@ -19,7 +19,7 @@ use crate::{
 pub(crate) struct Bench {
     pub(crate) engine: Engine,
     pub(crate) lookups: Arc<Lookups>,
-    call: Arc<Mutex<Call>>,
+    call: Arc<Mutex<CallState>>,
 }
 
 impl Bench {
@@ -38,7 +38,7 @@ impl Bench {
         engine.register_global_module(state::module().into());
         engine.register_global_module(lookup::module(&lookups).into());
         values::overloads::register(&mut engine);
-        let mut call = Call::idle();
+        let mut call = CallState::idle();
         call.begin(1_000_000, Stage::Queued, &Arc::default(), &Limits::QUEUED);
         call.state = state;
         let call = Arc::new(Mutex::new(call));

@@ -57,7 +57,7 @@ fn wait(store: &Store, commit: CommitId) {
     let mut ended = Box::pin(store.ended(commit));
     loop {
         match ended.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(is_durable) => return assert!(is_durable, "{:?}", store.figures()),
+            Poll::Ready(is_durable) => return assert!(is_durable, "{:?}", store.stats()),
             Poll::Pending => std::thread::park(),
         }
     }
@@ -88,7 +88,7 @@ fn commit(path: &Path, in_flight: usize, duration: Duration) {
     let queue = store.new_queue();
     draft.change(Change::Define { queue, name: b"q".as_slice().into() });
     wait(&store, store.submit(draft));
-    let before = store.figures();
+    let before = store.stats();
     let cpu = cpu_us();
     let begin = Instant::now();
     let mut position = 0;
@@ -116,17 +116,17 @@ fn commit(path: &Path, in_flight: usize, duration: Duration) {
     }
     let seconds = begin.elapsed().as_secs_f64();
     let cpu = cpu_us() - cpu;
-    let figures = store.figures();
+    let stats = store.stats();
     took.sort_unstable();
-    let messages = figures.messages - before.messages;
-    let written = figures.written_bytes - before.written_bytes;
+    let messages = stats.messages - before.messages;
+    let written = stats.written_bytes - before.written_bytes;
     println!(
         "{in_flight:9} {:12.0} {:7} {:7} {:5.2} {:11.1} {:15.2}",
         took.len() as f64 / seconds,
         took[took.len() / 2],
         took[took.len() * 99 / 100],
         written as f64 / (messages * CONTENT_BYTES as u64) as f64,
-        messages as f64 / (figures.commits - before.commits) as f64,
+        messages as f64 / (stats.commits - before.commits) as f64,
         cpu as f64 / messages as f64,
     );
 }
@@ -142,7 +142,7 @@ fn fill(path: &Path, messages: u64) {
             wait(&store, store.submit(std::mem::take(&mut draft)));
         }
     }
-    println!("{:?}", store.figures());
+    println!("{:?}", store.stats());
     // End the process without closing the store.
     std::mem::forget(store);
 }

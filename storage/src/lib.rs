@@ -43,22 +43,22 @@ mod store;
 pub use self::{
     commit::{
         draft::{Destinations, Draft, Patience},
-        promptness::Promptness,
+        latency_probe::LatencyProbe,
     },
     disk::Disk,
     files::{
         folder::{Folder, FolderError},
-        run::{Outline, Outliner, Run, Shown},
+        run::{MessageMeta, MetaReader, Run, ScanItem},
     },
     format::{
-        change::{Change, Move, QueueId, Whereabouts},
+        change::{Change, Location, Move, QueueId},
         message::Stored,
         ticket::Ticket,
     },
     options::{Options, Sync},
     recover::{OpenError, Report},
     state::{QueueState, StoreState, intervals::Intervals, ledger::Positions, packed_map::PackedMap},
-    stats::{Cause, Figures, Trimmed, wear::Wear},
+    stats::{Cause, StoreStats, Trimmed, wear::Wear},
     store::{
         CommitId, Opened, Store,
         error::DiskError,

@@ -129,7 +129,7 @@ pub const PENDING_BYTES_SOFT: usize = 4 << 20;
 pub const PENDING_BYTES_HARD: usize = 64 << 20;
 
 /// Minimum interval between two changes that accompany commits ([`Store::on_commit`](crate::Store::on_commit)).
-pub(crate) const COMPANION_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const PIGGYBACK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum delay of changes that no caller waits for. Until then they may join another commit.
 pub const LAZY_FLUSH: Duration = Duration::from_millis(50);

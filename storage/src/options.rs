@@ -30,7 +30,7 @@ pub struct Options {
     pub rotation_bytes: u64,
     /// Longest time from the write of an unawaited draft to the sync, and so the longest loss in a power cut.
     pub sync_interval: Duration,
-    /// Longest wait for [prompt](crate::Promptness) destinations, whose release of a message replaces the write. The
+    /// Longest wait for [prompt](crate::LatencyProbe) destinations, whose release of a message replaces the write. The
     /// default is about as long as the sync of a flash card. Zero disables the wait.
     pub delivery_wait: Duration,
     /// Time that a sync waits for more messages while fewer than ten are pending, unless a publisher is

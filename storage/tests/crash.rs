@@ -12,7 +12,7 @@ fn record(from: u64, steps: usize, profile: &Profile) -> (Vec<Op>, Driver) {
     let mut random = Random(from);
     for step in 0..steps {
         driver.random_step(&mut random, profile);
-        assert!(driver.submit(), "step {step}: {:?}", driver.store.figures());
+        assert!(driver.submit(), "step {step}: {:?}", driver.store.stats());
     }
     driver.store.close();
     (disk.log(), driver)
@@ -55,8 +55,8 @@ fn every_crash_point_of_a_short_workload_keeps_what_was_durable() {
 fn crash_points_of_a_long_workload_keep_what_was_durable() {
     let profile = Profile { messages: 60, bytes: 4_000, long_in: 40, long_bytes: 200_000, backlog: 60 };
     let (log, driver) = record(seed(7), 150, &profile);
-    let figures = driver.store.figures();
-    assert!(figures.cleaned_bytes > 0, "nothing was cleaned: {figures:?}");
+    let stats = driver.store.stats();
+    assert!(stats.cleaned_bytes > 0, "nothing was cleaned: {stats:?}");
     let mut crashes = Crashes::default();
     let mut random = Random(seed(99));
     let mut cuts = 0;

@@ -285,7 +285,7 @@ fn a_damaged_row_is_counted_once_and_is_gone_after_a_while() {
     let end = std::time::Instant::now() + std::time::Duration::from_secs(10);
     let is_cleaned = |disk: &SimDisk| !disk.snapshot().names.contains_key(&name);
     while !is_cleaned(&disk) {
-        assert!(std::time::Instant::now() < end, "its segment is still there: {:?}", store.figures());
+        assert!(std::time::Instant::now() < end, "its segment is still there: {:?}", store.stats());
         std::thread::yield_now();
     }
     drop(store);

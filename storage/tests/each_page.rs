@@ -11,7 +11,7 @@ use crate::sim::{
     Error, Fault, SimDisk, What,
     drive::{Driver, Found, Model, identify, open, small, whole},
 };
-use primer_storage::{Change, Draft, Opened, Step, Store, Want, Whereabouts};
+use primer_storage::{Change, Draft, Location, Opened, Step, Store, Want};
 
 const PAGE: u64 = 4096;
 const MESSAGE_BYTES: usize = 400;
@@ -93,8 +93,8 @@ impl Running {
     fn start(disk: &SimDisk) -> Self {
         let now = Instant::now();
         let mut messages = Vec::new();
-        let opened = Store::open_without_threads(Arc::new(disk.clone()), small(), now, None, &mut |_, shown| {
-            let stored = whole(shown);
+        let opened = Store::open_without_threads(Arc::new(disk.clone()), small(), now, None, &mut |_, scan_item| {
+            let stored = whole(scan_item);
             messages.push((
                 Want { slack: 0, sequence: stored.sequence, queue: stored.queue, position: stored.position },
                 stored.len,
@@ -151,7 +151,7 @@ impl Running {
     fn release(&mut self, messages: &[(Want, u32)]) {
         let mut draft = Draft::default();
         for (Want { sequence, queue, position, .. }, len) in messages.iter().copied() {
-            draft.change(Change::Gone { queue, position, floor: 0, at: Whereabouts::At { sequence, len } });
+            draft.change(Change::Gone { queue, position, floor: 0, at: Location::At { sequence, len } });
         }
         self.opened.store.submit(draft);
         self.pass(Duration::from_secs(3));
@@ -192,7 +192,7 @@ fn try_each_page_of_a_running_store(harm: Harm) {
 
         let lost = running.read_all(driver.model(), &says);
         assert!(lost.len() <= MESSAGES_OF_A_PAGE, "{says}: {} are lost", lost.len());
-        assert!(lost.is_empty() || running.opened.store.figures().damaged_files == 1, "{says}: nothing is said");
+        assert!(lost.is_empty() || running.opened.store.stats().damaged_files == 1, "{says}: nothing is said");
         assert!(running.checkpoint(), "{says}: the store takes no writes");
         pages_with_losses += usize::from(!lost.is_empty());
         let (_store, found) = open(&SimDisk::of(disk.snapshot()), &small()).expect("it opens");
@@ -280,7 +280,7 @@ fn a_disk_that_reads_nothing_for_a_while_loses_nothing() {
         running.pass(Duration::from_secs(90));
         disk.set_fault(None);
         assert_eq!(running.read_all(driver.model(), "after the outage"), []);
-        assert_eq!(running.opened.store.figures().damaged_files, 0);
+        assert_eq!(running.opened.store.stats().damaged_files, 0);
     }
 }
 

@@ -258,7 +258,7 @@ fn bits_that_flip_while_it_runs_never_make_wrong_content() {
             });
             let wrong = load_all(&driver);
             assert!(wrong.iter().all(|what| what.contains("None")), "seed {seed}, round {round}: {wrong:?}");
-            assert!(wrong.is_empty() || driver.store.figures().damaged > 0);
+            assert!(wrong.is_empty() || driver.store.stats().damaged > 0);
             driver.random_step(&mut random, &PROFILE);
             driver.submit();
         }
@@ -279,7 +279,7 @@ fn a_message_that_is_too_large_is_refused_alone() {
     driver.store.admits().expect("others are taken in");
     driver.message(&[queue], driver.store.draft_bytes_max() - 1_000);
     assert!(driver.submit());
-    assert!(driver.store.figures().segments <= 2, "{:?}", driver.store.figures());
+    assert!(driver.store.stats().segments <= 2, "{:?}", driver.store.stats());
     driver.store.close();
     let (_store, found) = open(&disk, &small()).expect("it opens");
     assert_eq!(found.differs(driver.model()), None);
@@ -345,7 +345,7 @@ fn a_segment_that_gave_an_error_is_read_again() {
         }
         assert!(driver.submit());
     }
-    assert!(driver.store.figures().segments > 2);
+    assert!(driver.store.stats().segments > 2);
     let mut failed = 0;
     for round in 0..3 {
         disk.set_fault(Some(Fault { what: What::Read, after: round, times: 3, error: Error::Eio }));
@@ -394,8 +394,8 @@ fn what_moves_is_in_one_of_two_places() {
         assert!(driver.submit());
         let end = Instant::now() + Duration::from_secs(10);
         // A refused message may still be in the file.
-        while driver.store.figures().live_records > u64::from(what == What::Sync) {
-            assert!(Instant::now() < end, "it is not known as gone: {:?}", driver.store.figures());
+        while driver.store.stats().live_records > u64::from(what == What::Sync) {
+            assert!(Instant::now() < end, "it is not known as gone: {:?}", driver.store.stats());
             std::thread::yield_now();
         }
     }

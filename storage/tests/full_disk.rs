@@ -12,7 +12,7 @@ use crate::sim::{
     drive::{content, identify, small, whole},
 };
 use primer_storage::{
-    Change, Destinations, Draft, Options, QueueId, Shown, Store, StoreState, Stored, Ticket, Whereabouts,
+    Change, Destinations, Draft, Location, Options, QueueId, ScanItem, Store, StoreState, Stored, Ticket,
 };
 
 /// Number of schedules that run at the same time. They spend most of their time in the pauses of the store.
@@ -26,7 +26,7 @@ struct Owner {
     store: Store,
     queue: QueueId,
     /// Durable messages that are not acknowledged, by position.
-    held: BTreeMap<u64, Whereabouts>,
+    held: BTreeMap<u64, Location>,
     /// Positions of small messages that stay, like retained messages between those of a backlog.
     pinned: BTreeSet<u64>,
     next_position: u64,
@@ -71,7 +71,7 @@ impl Owner {
             ticket.add();
             destinations.push(self.queue, position, b"");
             draft.message(Arc::clone(&ticket), &destinations, None, &[&content(position, len)]);
-            tickets.push((position, Whereabouts::With(ticket)));
+            tickets.push((position, Location::With(ticket)));
         }
         self.next_position += messages;
         let is_durable = self.wait(self.store.submit(draft));
@@ -138,10 +138,10 @@ impl Owner {
         }
         self.disk = SimDisk::of(self.disk.snapshot()).with_capacity(self.pages);
         let mut found = BTreeMap::new();
-        let mut visit = |_: &StoreState, shown: Shown<'_>| {
-            let Stored { position, sequence, len, content, .. } = whole(shown);
+        let mut visit = |_: &StoreState, scan_item: ScanItem<'_>| {
+            let Stored { position, sequence, len, content, .. } = whole(scan_item);
             assert_eq!(identify(content).map(|(identity, _)| identity), Ok(position));
-            found.insert(position, Whereabouts::At { sequence, len });
+            found.insert(position, Location::At { sequence, len });
         };
         let opened = Store::open(Arc::new(self.disk.clone()), self.options.clone(), None, &mut visit);
         let (store, _, report) = opened.unwrap_or_else(|error| panic!("seed {}: {error}", self.seed));

@@ -262,8 +262,8 @@ fn a_read_only_disk_serves_what_only_the_journal_has() {
     let view = View::to_serve(Arc::new(SimDisk::of(driver.disk.snapshot()))).expect("a view");
     let now = Instant::now();
     let mut wants = Vec::new();
-    let opened = Store::open_without_threads(Arc::new(view), small(), now, None, &mut |_, shown| {
-        let stored = whole(shown);
+    let opened = Store::open_without_threads(Arc::new(view), small(), now, None, &mut |_, scan_item| {
+        let stored = whole(scan_item);
         wants.push(Want { slack: 0, queue: QueueId(queue), position: stored.position, sequence: stored.sequence });
     });
     let Opened { store, mut loader, .. } = opened.expect("it opens");
@@ -283,7 +283,7 @@ fn a_segment_goes_only_after_the_move_of_its_last_message_is_synced() {
     let other = driver.define();
     // The first message is too large to be worth cleaning.
     driver.message(&[queue], 700_000);
-    while driver.store.figures().segments < 2 {
+    while driver.store.stats().segments < 2 {
         driver.message(&[other], 400_000);
         assert!(driver.submit());
     }
@@ -293,6 +293,6 @@ fn a_segment_goes_only_after_the_move_of_its_last_message_is_synced() {
     driver.gone(queue, 0);
     driver.message(&[queue], 10);
     assert!(driver.commit(Store::write));
-    assert_eq!(driver.store.figures().segments, 1);
+    assert_eq!(driver.store.stats().segments, 1);
     check_crash(driver.disk.after_power_cut(0).0.snapshot(), &driver.models, durable, durable + 1, "after the removal");
 }

@@ -21,8 +21,8 @@ type Found = BTreeMap<(u32, u64), Vec<u8>>;
 fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Found) {
     let folder = Folder::take(path).unwrap();
     let mut found = Found::new();
-    let (store, state, report) = Store::open(Arc::new(folder), options.clone(), None, &mut |_, shown| {
-        let stored = crate::sim::drive::whole(shown);
+    let (store, state, report) = Store::open(Arc::new(folder), options.clone(), None, &mut |_, scan_item| {
+        let stored = crate::sim::drive::whole(scan_item);
         found.insert((stored.queue.0, stored.position), stored.content.to_vec());
     })
     .unwrap();

@@ -25,9 +25,9 @@ fn full() -> (Driver, u32) {
         for _ in 0..40 {
             driver.message(&[queue], 4_000);
         }
-        assert!(driver.submit(), "what was admitted was refused: {:?}", driver.store.figures());
+        assert!(driver.submit(), "what was admitted was refused: {:?}", driver.store.stats());
     }
-    assert!(driver.store.figures().file_bytes <= options().budget_bytes);
+    assert!(driver.store.stats().file_bytes <= options().budget_bytes);
     (driver, queue)
 }
 
@@ -39,7 +39,7 @@ fn acknowledge(driver: &mut Driver, queue: u32, which: impl Fn(u64) -> bool) {
 fn until_admitted(driver: &Driver) {
     let end = Instant::now() + Duration::from_secs(20);
     while let Err(refusal) = driver.store.admits() {
-        assert!(Instant::now() < end, "{refusal}: {:?}", driver.store.figures());
+        assert!(Instant::now() < end, "{refusal}: {:?}", driver.store.stats());
         std::thread::yield_now();
     }
 }
@@ -59,9 +59,9 @@ fn acknowledgements_in_no_order_make_room() {
         for _ in 0..40 {
             driver.message(&[queue], 4_000);
         }
-        assert!(driver.submit(), "{:?}", driver.store.figures());
+        assert!(driver.submit(), "{:?}", driver.store.stats());
     }
-    assert!(driver.store.figures().file_bytes <= options().budget_bytes, "{:?}", driver.store.figures());
+    assert!(driver.store.stats().file_bytes <= options().budget_bytes, "{:?}", driver.store.stats());
     driver.store.close();
     let (_store, found) = open(&driver.disk, &options()).expect("it opens");
     assert_eq!(found.differs(driver.model()), None);
@@ -94,7 +94,7 @@ fn a_failed_commit_with_no_room_left_does_not_stop_it() {
         if driver.submit() {
             break;
         }
-        assert!(Instant::now() < end, "{:?}", driver.store.figures());
+        assert!(Instant::now() < end, "{:?}", driver.store.stats());
     }
     driver.store.close();
     let (_store, found) = open(&driver.disk, &options()).expect("it opens");
@@ -123,11 +123,11 @@ fn evicting_makes_room_for_ever() {
                 position_of.insert(position, below);
             }
         }
-        assert!(driver.submit(), "{:?}", driver.store.figures());
+        assert!(driver.submit(), "{:?}", driver.store.stats());
     }
-    let figures = driver.store.figures();
-    assert!(figures.file_bytes <= small().budget_bytes, "{figures:?}");
-    assert!(figures.payload_bytes > small().budget_bytes && !position_of.is_empty(), "{figures:?}");
+    let stats = driver.store.stats();
+    assert!(stats.file_bytes <= small().budget_bytes, "{stats:?}");
+    assert!(stats.payload_bytes > small().budget_bytes && !position_of.is_empty(), "{stats:?}");
     driver.store.close();
     let (_store, found) = open(&driver.disk, &small()).expect("it opens");
     assert_eq!(found.differs(driver.model()), None);
@@ -146,8 +146,8 @@ fn shrunk(evicts: bool) -> (Driver, u32) {
     driver.store = open(&driver.disk, &Options { evicts, ..small() }).expect("it opens").0;
     let end = Instant::now() + Duration::from_secs(20);
     // The large segment is being reopened for reading.
-    while driver.store.figures().file_bytes <= small().budget_bytes {
-        assert!(Instant::now() < end, "{:?}", driver.store.figures());
+    while driver.store.stats().file_bytes <= small().budget_bytes {
+        assert!(Instant::now() < end, "{:?}", driver.store.stats());
         std::thread::yield_now();
     }
     (driver, queue)
@@ -162,7 +162,7 @@ fn evict(driver: &mut Driver, queue: u32) {
             driver.gone(queue, position);
         }
     }
-    assert!(driver.submit(), "{:?}", driver.store.figures());
+    assert!(driver.submit(), "{:?}", driver.store.stats());
     driver.store.evicted(room.number, room.wanted());
 }
 
@@ -174,7 +174,7 @@ fn an_owner_that_takes_its_time_is_asked_once() {
     let queue = driver.define();
     while driver.store.room().number == 0 {
         (0..40).for_each(|_| drop(driver.message(&[queue], 4_000)));
-        assert!(driver.submit(), "{:?}", driver.store.figures());
+        assert!(driver.submit(), "{:?}", driver.store.stats());
     }
     let asked = driver.store.room().number;
     let end = Instant::now() + Duration::from_millis(2_500); // more than twice as long as publishers wait
@@ -197,8 +197,8 @@ fn the_newest_of_a_larger_budget_stay() {
     let budget = small().budget_bytes;
     let before = driver.model().queues[&queue].messages.len();
     let end = Instant::now() + Duration::from_secs(20);
-    while driver.store.figures().file_bytes > budget {
-        assert!(Instant::now() < end, "{:?}", driver.store.figures());
+    while driver.store.stats().file_bytes > budget {
+        assert!(Instant::now() < end, "{:?}", driver.store.stats());
         driver.store.admits().expect("messages are taken in meanwhile");
         driver.message(&[queue], 100);
         evict(&mut driver, queue);
@@ -208,7 +208,7 @@ fn the_newest_of_a_larger_budget_stay() {
         (*messages.keys().next().expect("some stay"), *messages.keys().next_back().expect("some stay"))
     };
     let stayed = driver.model().queues[&queue].messages.values().filter(|(_, len)| *len == 8_000).count();
-    println!("{stayed} of {before} stay: {:?}", driver.store.figures());
+    println!("{stayed} of {before} stay: {:?}", driver.store.stats());
     assert!(stayed * 8_000 > budget as usize / 5, "{stayed} of {before}");
     assert_eq!(last - first + 1, driver.model().queues[&queue].messages.len() as u64, "without a gap");
     driver.store.close();
@@ -236,7 +236,7 @@ fn a_smaller_budget_evicts_nothing_that_fits_into_it() {
     let end = Instant::now() + Duration::from_secs(60);
     while driver.disk.snapshot().segments().contains(&large_file) {
         assert_eq!(driver.store.room().number, 0, "the store asks for an eviction");
-        assert!(Instant::now() < end, "{:?}", driver.store.figures());
+        assert!(Instant::now() < end, "{:?}", driver.store.stats());
         std::thread::park_timeout(Duration::from_millis(20));
     }
     assert_eq!(driver.store.room().number, 0, "the store has asked for an eviction");
@@ -251,16 +251,16 @@ fn what_is_of_a_larger_budget_is_fetched_and_then_there_is_room() {
     let (mut driver, queue) = shrunk(false);
     while driver.store.admits().is_ok() {
         driver.message(&[queue], 4_000);
-        assert!(driver.submit(), "{:?}", driver.store.figures());
+        assert!(driver.submit(), "{:?}", driver.store.stats());
     }
     acknowledge(&mut driver, queue, |_| true);
     assert!(driver.submit());
     until_admitted(&driver);
     for _ in 0..10 {
         driver.message(&[queue], 4_000);
-        assert!(driver.submit(), "{:?}", driver.store.figures());
+        assert!(driver.submit(), "{:?}", driver.store.stats());
     }
-    assert!(driver.store.figures().file_bytes <= small().budget_bytes, "{:?}", driver.store.figures());
+    assert!(driver.store.stats().file_bytes <= small().budget_bytes, "{:?}", driver.store.stats());
 }
 
 /// Regression: a snapshot of the state did not fit into any segment. No new segment could be started,
@@ -272,15 +272,15 @@ fn a_state_that_is_larger_than_a_segment_is_kept() {
     let queue = driver.define();
     for round in 0..12 {
         driver.put(queue, &[round; 8], &vec![round; 500_000]);
-        assert!(driver.submit(), "{:?}", driver.store.figures());
+        assert!(driver.submit(), "{:?}", driver.store.stats());
     }
     for _ in 0..60 {
         for _ in 0..40 {
             driver.message(&[queue], 4_000);
         }
-        assert!(driver.submit(), "{:?}", driver.store.figures());
+        assert!(driver.submit(), "{:?}", driver.store.stats());
         acknowledge(&mut driver, queue, |_| true);
-        assert!(driver.submit(), "{:?}", driver.store.figures());
+        assert!(driver.submit(), "{:?}", driver.store.stats());
     }
     // A change that is too large is refused without any effect on others.
     let before = driver.model().clone();
@@ -306,9 +306,9 @@ fn large_messages_use_what_small_ones_do() {
                 break;
             }
         }
-        let figures = driver.store.figures();
-        let percent = figures.payload_bytes * 100 / options().budget_bytes;
-        let written = figures.written_bytes as f64 / figures.payload_bytes as f64;
+        let stats = driver.store.stats();
+        let percent = stats.payload_bytes * 100 / options().budget_bytes;
+        let written = stats.written_bytes as f64 / stats.payload_bytes as f64;
         println!("{len} bytes: {percent} % of the budget, {written:.2} bytes written a byte");
         assert!(percent >= 55 && written < 1.7, "{len} bytes: {percent} %, {written:.2}");
     }
@@ -354,7 +354,7 @@ fn a_drained_segment_goes_although_commits_keep_coming() {
     let lasting = driver.define();
     let backlog = driver.define();
     driver.message(&[lasting], 50);
-    while driver.store.figures().segments < 2 {
+    while driver.store.stats().segments < 2 {
         for _ in 0..40 {
             driver.message(&[backlog], 4_000);
         }
@@ -366,5 +366,5 @@ fn a_drained_segment_goes_although_commits_keep_coming() {
         assert!(driver.submit());
         driver.pass_ms(500);
     }
-    assert_eq!(driver.store.figures().segments, 1);
+    assert_eq!(driver.store.stats().segments, 1);
 }

@@ -11,8 +11,8 @@ use std::{
 
 use primer_scratch::ScratchDir;
 use primer_storage::{
-    Change, Destinations, Draft, Folder, Move, Options, QueueId, Report, Store, StoreState, Sync, Ticket, Want,
-    Whereabouts,
+    Change, Destinations, Draft, Folder, Location, Move, Options, QueueId, Report, Store, StoreState, Sync, Ticket,
+    Want,
     limits::{BUDGET_BYTES_MIN, IDLE_COMMIT},
 };
 
@@ -24,8 +24,8 @@ type Found = (u32, u64, u64, u32, Vec<u8>);
 fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Vec<Found>) {
     let folder = Folder::take(path).unwrap();
     let mut found = Vec::new();
-    let mut visit = |_: &StoreState, shown: primer_storage::Shown<'_>| {
-        let stored = crate::sim::drive::whole(shown);
+    let mut visit = |_: &StoreState, scan_item: primer_storage::ScanItem<'_>| {
+        let stored = crate::sim::drive::whole(scan_item);
         found.push((stored.queue.0, stored.position, stored.sequence, stored.len, stored.content.to_vec()));
     };
     let (store, state, report) = Store::open(Arc::new(folder), options.clone(), None, &mut visit).unwrap();
@@ -122,7 +122,7 @@ fn what_nobody_wants_any_more_is_not_written() {
     let ticket = put(&mut draft, &[(queue, 0)], b"gone before it was written");
     draft.change(gone(queue, 0, 1, &ticket));
     assert!(wait(&store, store.submit(draft)));
-    assert_eq!((store.figures().messages, store.figures().skipped), (0, 1));
+    assert_eq!((store.stats().messages, store.stats().skipped), (0, 1));
 }
 
 #[test]
@@ -177,11 +177,11 @@ fn the_budget_is_a_hard_cap_and_what_is_kept_moves_on() {
             let (position, ticket) = waiting.pop_front().unwrap();
             draft.change(gone(flow, position, position + 1, &ticket));
         }
-        assert!(wait(&store, store.submit(draft)), "position {position}: {:?}", store.figures());
-        peak = peak.max(store.figures().file_bytes);
+        assert!(wait(&store, store.submit(draft)), "position {position}: {:?}", store.stats());
+        peak = peak.max(store.stats().file_bytes);
     }
-    let figures = store.figures();
-    assert!(figures.written_bytes > 10 * options.budget_bytes, "{figures:?}");
+    let stats = store.stats();
+    assert!(stats.written_bytes > 10 * options.budget_bytes, "{stats:?}");
     assert!(peak <= options.budget_bytes, "{peak} bytes of {}", options.budget_bytes);
     store.close();
     drop(store);
@@ -209,21 +209,21 @@ fn without_room_messages_are_refused_and_changes_are_not() {
         for _ in 0..50 {
             tickets.push(put(&mut draft, &[(queue, tickets.len() as u64)], &payload));
         }
-        assert!(wait(&store, store.submit(draft)), "what was admitted was refused: {:?}", store.figures());
-        assert!(store.figures().file_bytes <= options.budget_bytes, "{:?}", store.figures());
+        assert!(wait(&store, store.submit(draft)), "what was admitted was refused: {:?}", store.stats());
+        assert!(store.stats().file_bytes <= options.budget_bytes, "{:?}", store.stats());
     }
     assert!(tickets.len() * 4000 > 16 << 20, "only {} messages fit", tickets.len());
     let half = tickets.len() as u64 / 2;
     let mut draft = Draft::default();
     for (position, ticket) in (0..half).zip(&tickets) {
         let (sequence, len) = ticket.written().unwrap();
-        let at = Whereabouts::At { sequence, len };
+        let at = Location::At { sequence, len };
         draft.change(Change::Gone { queue, position, floor: position + 1, at });
     }
     assert!(wait(&store, store.submit(draft)), "room cannot be made when there is none");
     let end = Instant::now() + Duration::from_secs(20);
     while store.admits().is_err() {
-        assert!(Instant::now() < end, "room was made, and messages are still refused: {:?}", store.figures());
+        assert!(Instant::now() < end, "room was made, and messages are still refused: {:?}", store.stats());
         std::thread::yield_now();
     }
 }
@@ -275,7 +275,7 @@ fn a_draining_backlog_is_not_copied_but_its_lasting_rest_is() {
     let mut draft = Draft::default();
     let mut tickets = Vec::new();
     let queue = define(&store, &mut draft, b"q");
-    while store.figures().segments < 4 {
+    while store.stats().segments < 4 {
         (0..20).for_each(|_| tickets.push(put(&mut draft, &[(queue, tickets.len() as u64)], &[7; 1_000])));
         assert!(wait(&store, store.submit(std::mem::take(&mut draft))));
     }
@@ -288,14 +288,14 @@ fn a_draining_backlog_is_not_copied_but_its_lasting_rest_is() {
         has_paused |= std::mem::replace(&mut last, Instant::now()).elapsed() > IDLE_COMMIT / 2; // on a busy machine
         has_paused
     };
-    while store.figures().segments > 2 {
+    while store.stats().segments > 2 {
         let has_paused = finish(position..position + 10, position + 10);
-        assert!(has_paused || store.figures().cleaned_bytes == 0);
+        assert!(has_paused || store.stats().cleaned_bytes == 0);
         position += 10;
     }
     finish(position + 1..tickets.len() as u64, position);
     let end = Instant::now() + Duration::from_secs(30);
-    while store.figures().segments > 1 {
+    while store.stats().segments > 1 {
         assert!(Instant::now() < end, "one message keeps its segment");
         std::thread::park_timeout(Duration::from_millis(20));
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, task::Waker, time::Duration, time::Instant};
 
 use crate::sim::{
     Crashes, Op, Random, SimDisk,
-    drive::{Driver, Found, Profile, check_crash, open, open_by_summaries, outline, small},
+    drive::{Driver, Found, Profile, check_crash, meta, open, open_by_summaries, small},
     seed,
 };
 use primer_storage::{Opened, Options, Step, Store};
@@ -84,8 +84,7 @@ fn the_scrub_finds_the_damage_that_a_start_has_not_read() {
     let disk = SimDisk::of(driver.disk.snapshot());
     disk.edit(|folder| folder.file("0000000001.redb").write(30 * 4096, &[0; 4096]));
     let mut now = Instant::now();
-    let opened =
-        Store::open_without_threads(Arc::new(disk.clone()), short_segments(), now, Some(outline), &mut |_, _| {});
+    let opened = Store::open_without_threads(Arc::new(disk.clone()), short_segments(), now, Some(meta), &mut |_, _| {});
     let Opened { store, mut writer, report, .. } = opened.expect("it opens");
     assert_eq!(report.files_damaged(), 0);
     for _ in 0..90 {
@@ -155,7 +154,7 @@ fn crash_points_among_many_short_segments_keep_what_was_durable() {
     }
     let log = disk.log();
     let summaries = log.iter().filter(|op| matches!(op, Op::Create { name, .. } if name.ends_with(".summary"))).count();
-    assert!(summaries > 10 && driver.store.figures().cleaned_bytes > 0, "{summaries} summaries");
+    assert!(summaries > 10 && driver.store.stats().cleaned_bytes > 0, "{summaries} summaries");
     let mut crashes = Crashes::default();
     for (at, op) in log.iter().enumerate() {
         if !matches!(op, Op::Write { .. }) {

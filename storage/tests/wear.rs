@@ -4,7 +4,7 @@ use crate::sim::{
     Op, SimDisk,
     drive::{Driver, open, small},
 };
-use primer_storage::{Change, Options, Patience, Promptness, QueueId, Store, Ticket, Wear};
+use primer_storage::{Change, LatencyProbe, Options, Patience, QueueId, Store, Ticket, Wear};
 
 /// A recorded store with one queue, which has nothing left to do.
 struct Quiet {
@@ -46,23 +46,23 @@ impl Quiet {
 
 /// Tells the store that one destination of a message is prompt.
 fn expect_release(ticket: &Ticket) {
-    let mut promptness = Promptness::default();
+    let mut latency_probe = LatencyProbe::default();
     let wait = Options::default().delivery_wait;
-    promptness.on_arrival(0, wait, 0, ticket);
-    promptness.on_finished(0, || 1);
-    promptness.on_arrival(1, wait, 1, ticket);
+    latency_probe.on_arrival(0, wait, 0, ticket);
+    latency_probe.on_finished(0, || 1);
+    latency_probe.on_arrival(1, wait, 1, ticket);
 }
 
 #[test]
 fn an_acknowledgement_costs_one_page_and_a_share_of_a_checkpoint() {
     let mut quiet = Quiet::new(&small());
-    let before = quiet.driver.store.figures().written_bytes;
+    let before = quiet.driver.store.stats().written_bytes;
     assert_eq!((quiet.publish(Patience::Unknown), quiet.traffic()), (0, (1, 1)));
     for _ in 1..1_000 {
         quiet.publish(Patience::Unknown);
         quiet.driver.pass_ms(2_000);
     }
-    let bytes = (quiet.driver.store.figures().written_bytes - before) / 1_000;
+    let bytes = (quiet.driver.store.stats().written_bytes - before) / 1_000;
     assert!((4_096..4_600).contains(&bytes), "{bytes} bytes a message");
 }
 
@@ -152,7 +152,7 @@ fn a_delivery_that_is_late_is_written_and_one_slow_destination_ends_the_wait() {
 #[ignore = "slow"]
 fn fifty_sensors_stay_within_the_budget_and_get_their_answers_within_150_ms() {
     let mut quiet = Quiet::new(&small());
-    let before = quiet.driver.store.figures().written_bytes;
+    let before = quiet.driver.store.stats().written_bytes;
     let mut commits = Vec::new();
     for number in 0_usize..6_000 {
         quiet.driver.message(&[quiet.queue], 50);
@@ -162,7 +162,7 @@ fn fifty_sensors_stay_within_the_budget_and_get_their_answers_within_150_ms() {
         let earlier = number.checked_sub(7).map(|earlier| commits[earlier]);
         assert!(earlier.is_none_or(|commit| quiet.driver.store.outcome(commit) == Some(true)));
     }
-    let a_day = (quiet.driver.store.figures().written_bytes - before) * 86_400 / 120;
+    let a_day = (quiet.driver.store.stats().written_bytes - before) * 86_400 / 120;
     assert!(a_day < small().daily_write_budget_bytes / 10 * 11, "{a_day} bytes a day");
 }
 
@@ -174,9 +174,9 @@ fn only_patient_publishers_are_gathered_and_the_others_raise_the_alarm() {
         assert_eq!(quiet.publish(Patience::Patient), 150);
         quiet.driver.pass_ms(10_000);
     }
-    assert_eq!(quiet.driver.store.figures().wear, Wear::Excessive);
+    assert_eq!(quiet.driver.store.stats().wear, Wear::Excessive);
     quiet.driver.pass_ms(60_000);
-    assert_eq!((quiet.driver.store.figures().wear, quiet.publish(Patience::Patient)), (Wear::Within, 0));
+    assert_eq!((quiet.driver.store.stats().wear, quiet.publish(Patience::Patient)), (Wear::Within, 0));
 }
 
 #[test]

@@ -34,7 +34,7 @@ use crate::{
 const TIME: &str = "primer-time";
 
 /// Reason why a message is not sent now.
-pub(super) enum Obstacle {
+pub(super) enum SendBlocker {
     /// The message stays first.
     Wait,
     Expired,
@@ -98,20 +98,23 @@ impl LinkContext<'_> {
         topic: &str,
         mark: Option<Mark<'_>>,
         now_ms: u64,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), SendBlocker> {
         if delivery.message().is_expired(now_ms) {
-            Err(Obstacle::Expired)
+            Err(SendBlocker::Expired)
         } else if mark.is_some_and(|mark| mark.has_passed(self.terms.name)) {
-            Err(Obstacle::Looped)
+            Err(SendBlocker::Looped)
         } else if self.plan.is_escape_out(delivery.topic(), topic) {
-            Err(Obstacle::Never("reserved_topic", format!("a wildcard must not make a topic begin with $: {topic:?}")))
+            Err(SendBlocker::Never(
+                "reserved_topic",
+                format!("a wildcard must not make a topic begin with $: {topic:?}"),
+            ))
         } else if poison.is_denied(now, delivery) {
-            Err(Obstacle::Never("hang_up", format!("the remote hangs up on the topic {topic:?}")))
+            Err(SendBlocker::Never("hang_up", format!("the remote hangs up on the topic {topic:?}")))
         } else {
             self.terms
                 .cloud
                 .objection(topic, delivery.payload().len())
-                .map_or(Ok(()), |why| Err(Obstacle::Never("too_large", why)))
+                .map_or(Ok(()), |why| Err(SendBlocker::Never("too_large", why)))
         }
     }
 

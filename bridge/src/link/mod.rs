@@ -23,7 +23,7 @@ use std::{
 };
 
 use primer::{Delivery, drops::reason_of};
-use primer_broker::bridging::{Entering, Mark};
+use primer_broker::bridging::{IncomingPublish, Mark};
 use primer_core::{
     commit::{self, Refused},
     quantity::time_text,
@@ -43,16 +43,16 @@ use primer_mqtt::{
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use self::{
-    context::{LinkContext, Obstacle, prefetch, rates},
+    context::{LinkContext, SendBlocker, prefetch, rates},
     denied_filters::Suspects,
     ending::{Ending, lost, told, violated},
     pending_acks::{LAZY_PART, Unstored},
     poison::Poison,
-    qos2_store::{Exchanges, Way},
+    qos2_store::{Direction, Exchanges},
     receiver::Receiver,
     refill::Refill,
     retained_replay::Replay,
-    socket::Wire,
+    socket::LinkSocket,
     subscriptions::{Changes, Subscriptions},
     window::{Awaits, Flight, History, Window},
 };
@@ -65,10 +65,10 @@ use crate::{
         ANSWERS_BYTES_MAX, BACKLOG_SILENCE, DRAIN, EXCHANGES_V3_MAX, LARGE_BYTES, OPEN_PUBLISHES_MAX, OUTPUT_BYTES,
         PRECEDENCE, REVIEW, STALL_PAUSE, STRIKES_MAX, TURNS_MAX, UPKEEP,
     },
-    outbox::Lanes,
+    outbox::LaneConsumers,
     plan::qos_of,
-    rate_limit::Pace,
-    reconnect::Setback,
+    rate_limit::Throttle,
+    reconnect::LinkFailure,
     status::Phase,
 };
 
@@ -91,7 +91,7 @@ pub(crate) struct Memory {
     /// Identifiers and fingerprints of received exchanges without PUBREL.
     received: Vec<(PacketId, Option<u32>)>,
     unstored: Unstored,
-    pace: Pace,
+    throttle: Throttle,
     poison: Poison,
     suspects: Suspects,
     /// Earliest time for asking for the retained messages of a resumed session again.
@@ -118,8 +118,8 @@ fn is_split(bridge: &Bridge) -> bool {
 pub(crate) struct Link<'l> {
     context: LinkContext<'l>,
     memory: &'l mut Memory,
-    wire: Wire,
-    lanes: Lanes,
+    socket: LinkSocket,
+    lanes: LaneConsumers,
     refill: Refill,
     aliases: AliasesOut,
     exchanges: Exchanges,
@@ -186,8 +186,10 @@ impl<'l> Link<'l> {
         }
         if memory.session.as_ref() != Some(&session) {
             memory.window = Window::default();
-            exchanges.stored(Way::Out).for_each(|(id, key)| memory.window.remember(key, Some(id), History::default()));
-            memory.received = exchanges.stored(Way::In).map(|(id, value)| (id, Some(value as u32))).collect();
+            exchanges
+                .stored(Direction::Out)
+                .for_each(|(id, key)| memory.window.remember(key, Some(id), History::default()));
+            memory.received = exchanges.stored(Direction::In).map(|(id, value)| (id, Some(value as u32))).collect();
         }
         let has_exchanges = plan.out.iter().any(|route| route.qos == QoS::ExactlyOnce);
         if has_exchanges && (memory.was_split || is_split(bridge)) {
@@ -195,11 +197,11 @@ impl<'l> Link<'l> {
         }
         let received = std::mem::take(&mut memory.received).into_iter().filter(|_| terms.is_resumed);
         let released = memory.window.begin(terms.is_resumed, has_exchanges);
-        let lanes = Lanes::new(&orders.lanes, prefetch(plan, &terms));
+        let lanes = LaneConsumers::new(&orders.lanes, prefetch(plan, &terms));
         let own = bridge.broker.name();
         let notify_topic = plan.notify_topic(&bridge.client_id(plan, 0));
         let mut link = Self {
-            wire: Wire::new(stream, rest),
+            socket: LinkSocket::new(stream, rest),
             refill: Refill::default(),
             aliases: AliasesOut::new(terms.aliases_max),
             exchanges,
@@ -248,7 +250,7 @@ impl<'l> Link<'l> {
     }
 
     /// Returns all messages to the outbox. Returns the reason in words, and the meaning for the next attempt.
-    pub(crate) async fn end(mut self, ending: Ending) -> Option<(String, Setback)> {
+    pub(crate) async fn end(mut self, ending: Ending) -> Option<(String, LinkFailure)> {
         self.settle();
         self.lanes.close();
         self.memory.was_split = is_split(self.context.bridge);
@@ -265,18 +267,18 @@ impl<'l> Link<'l> {
         messages.into_iter().for_each(|delivery| drop(delivery.release()));
         culprit.into_iter().for_each(|delivery| self.condemn(delivery));
         self.finish_receiving().await;
-        let lost = Setback::Lost(self.times.opened.elapsed());
+        let lost = LinkFailure::Lost(self.times.opened.elapsed());
         match ending {
             Ending::Closed => None,
-            Ending::HungUp(why) if is_blamed || has_progress => Some((why, Setback::Interrupted)),
-            Ending::Stalled(why) => Some((why, Setback::Interrupted)),
+            Ending::HungUp(why) if is_blamed || has_progress => Some((why, LinkFailure::Interrupted)),
+            Ending::Stalled(why) => Some((why, LinkFailure::Interrupted)),
             Ending::TakenOver => {
-                Some(("another client has connected with the same client_id".to_owned(), Setback::TakenOver))
+                Some(("another client has connected with the same client_id".to_owned(), LinkFailure::TakenOver))
             }
-            Ending::TimedOut(why) if has_progress => Some((why, Setback::Interrupted)),
+            Ending::TimedOut(why) if has_progress => Some((why, LinkFailure::Interrupted)),
             Ending::TimedOut(why) => {
                 self.memory.timeouts += u32::from(self.finished == 0);
-                Some((why, Setback::Failed))
+                Some((why, LinkFailure::Failed))
             }
             Ending::HungUp(why) | Ending::Other(why) => Some((why, lost)),
         }
@@ -329,9 +331,9 @@ impl<'l> Link<'l> {
     }
 
     fn write(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, Ending> {
-        let before = self.wire.written;
+        let before = self.socket.written;
         if let Poll::Ready(Err(error)) =
-            self.wire.poll_write(cx, self.context.bridge.broker.node(), &mut self.exchanges.is_dirty)
+            self.socket.poll_write(cx, self.context.bridge.broker.node(), &mut self.exchanges.is_dirty)
         {
             if error.kind() == std::io::ErrorKind::Other {
                 return Err(Ending::Other(error.to_string()));
@@ -340,7 +342,7 @@ impl<'l> Link<'l> {
             while self.read(cx, now)? {}
             return Err(lost(&error));
         }
-        if self.wire.written == before {
+        if self.socket.written == before {
             return Ok(false);
         }
         // A packet that is still being written cannot have an answer.
@@ -380,7 +382,7 @@ impl<'l> Link<'l> {
                 self.send_ping(now);
             }
             // The answer may wait behind a large packet, and the remote must not take the link for dead meanwhile.
-            Some(_) if is_alive && self.wire.is_flushed() && self.is_time(now, self.times.wrote + keep_alive) => {
+            Some(_) if is_alive && self.socket.is_flushed() && self.is_time(now, self.times.wrote + keep_alive) => {
                 self.send(&Packet::PingReq);
             }
             _ => {}
@@ -408,7 +410,7 @@ impl<'l> Link<'l> {
     fn go_on_closing(&mut self, now: Instant, closing: Closing) -> Result<(), Ending> {
         let is_late = self.is_time(now, closing.until);
         if self.has_said_goodbye {
-            let is_over = is_late || self.wire.is_flushed() && self.is_time(now, self.times.wrote + LINGER);
+            let is_over = is_late || self.socket.is_flushed() && self.is_time(now, self.times.wrote + LINGER);
             return if is_over { Err(Ending::Closed) } else { Ok(()) };
         }
         let is_quiet = self.memory.window.flights().is_empty() && self.receiver.is_quiet();
@@ -435,12 +437,12 @@ impl<'l> Link<'l> {
     fn send_ping(&mut self, now: Instant) {
         if self.ping.is_none() && !self.has_said_goodbye {
             self.send(&Packet::PingReq);
-            self.ping = Some((self.wire.end(), now));
+            self.ping = Some((self.socket.end(), now));
         }
     }
 
     fn send(&mut self, packet: &Packet<'_>) {
-        self.context.encode(packet, &mut self.wire.output);
+        self.context.encode(packet, &mut self.socket.output);
     }
 
     fn report(&self) {
@@ -477,14 +479,14 @@ impl Link<'_> {
         let reserve = if self.context.version().is_v5() { 0 } else { window / LAZY_PART };
         let flights_max = offered.min(window - reserve);
         let now_ms = node.backend().clock().now_ms();
-        while self.wire.output.len() < OUTPUT_BYTES && taken < OUTPUT_BYTES / 16 {
+        while self.socket.output.len() < OUTPUT_BYTES && taken < OUTPUT_BYTES / 16 {
             let flights = self.memory.window.flights();
             if flights.len() + unstored >= window {
                 self.memory.unstored.await_room(cx, node, window);
                 break;
             }
             let is_full = flights.len() >= flights_max || flights.back().is_some_and(|last| last.history.is_suspect);
-            if is_full || self.memory.pace.wait_until(now).is_some_and(|at| !self.is_time(now, at)) {
+            if is_full || self.memory.throttle.wait_until(now).is_some_and(|at| !self.is_time(now, at)) {
                 break;
             }
             let messages = || self.memory.window.flights().iter().filter_map(|one| one.message.as_ref());
@@ -496,20 +498,20 @@ impl Link<'_> {
             match self.publish(now, now_ms, &delivery, is_live) {
                 Ok(Some((id, awaits, history))) => self.await_answer(now, id, awaits, Some((delivery, history))),
                 Ok(None) => self.finish(delivery),
-                Err(Obstacle::Wait) => {
+                Err(SendBlocker::Wait) => {
                     self.lanes.put_back(delivery);
                     break;
                 }
-                Err(Obstacle::Expired) => drop(delivery.release()), // the queue counts it
-                Err(Obstacle::Looped) => {
+                Err(SendBlocker::Expired) => drop(delivery.release()), // the queue counts it
+                Err(SendBlocker::Looped) => {
                     self.context.bridge.counters.lock().looped += 1;
                     self.leave_out(delivery);
                 }
-                Err(Obstacle::Superseded) => {
+                Err(SendBlocker::Superseded) => {
                     self.context.bridge.counters.lock().superseded += 1;
                     self.leave_out(delivery);
                 }
-                Err(Obstacle::Never(reason, why)) => self.context.bridge.give_up(delivery, reason, &why),
+                Err(SendBlocker::Never(reason, why)) => self.context.bridge.give_up(delivery, reason, &why),
             }
             taken += 1;
         }
@@ -524,7 +526,7 @@ impl Link<'_> {
         now_ms: u64,
         delivery: &Delivery,
         is_live: bool,
-    ) -> Result<Option<(PacketId, Awaits, History)>, Obstacle> {
+    ) -> Result<Option<(PacketId, Awaits, History)>, SendBlocker> {
         let message = delivery.message();
         let version = self.context.version();
         let (topic, qos_max) = self.context.plan.map_out(message.topic());
@@ -532,7 +534,7 @@ impl Link<'_> {
         let mark = mark.filter(|mark| mark.ends_with(self.context.own));
         self.context.check(&self.memory.poison, now, delivery, &topic, mark, now_ms)?;
         if qos_max == QoS::AtMostOnce && self.is_superseded(delivery) {
-            return Err(Obstacle::Superseded);
+            return Err(SendBlocker::Superseded);
         }
         let qos =
             if is_live { QoS::AtMostOnce } else { qos_of(delivery.sent().qos).min(qos_max).max(QoS::AtLeastOnce) };
@@ -542,7 +544,7 @@ impl Link<'_> {
         let is_two_way = (delivery.sent().retain || self.context.expects_echoes())
             && self.context.plan.map_in(&topic, None).is_some();
         if self.has_to_wait(now, qos, history, is_two_way && delivery.sent().retain) {
-            return Err(Obstacle::Wait);
+            return Err(SendBlocker::Wait);
         }
         let retain = delivery.sent().retain
             && self.context.terms.retains
@@ -563,13 +565,13 @@ impl Link<'_> {
         let len = frame.encoded_len(version);
         let max = self.context.terms.packet_bytes_max;
         if len == 0 || len > max {
-            return Err(Obstacle::Never(
+            return Err(SendBlocker::Never(
                 "too_large",
                 format!("the packet has {len} bytes, and the remote takes {max}"),
             ));
         }
         let identified = (qos != QoS::AtMostOnce)
-            .then(|| self.memory.window.identify(key, qos).ok_or(Obstacle::Wait))
+            .then(|| self.memory.window.identify(key, qos).ok_or(SendBlocker::Wait))
             .transpose()?;
         frame.packet_id = identified.map(|(id, _)| id);
         frame.dup = identified.is_some_and(|(_, is_again)| is_again);
@@ -581,7 +583,7 @@ impl Link<'_> {
                 frame.topic_alias = Some(alias);
             }
         }
-        frame.encode(version, &mut self.wire.output);
+        frame.encode(version, &mut self.socket.output);
         if is_two_way && self.context.expects_echoes() {
             *self.context.bridge.echoes.lock().renew(now_ms, hash((&*topic, message.payload())), 0) += 1;
         }
@@ -589,7 +591,7 @@ impl Link<'_> {
         self.properties = own_properties;
         let Some((id, _)) = identified else { return Ok(None) };
         if qos == QoS::ExactlyOnce {
-            self.exchanges.set(Way::Out, id, key);
+            self.exchanges.set(Direction::Out, id, key);
         }
         Ok(Some((id, if qos == QoS::ExactlyOnce { Awaits::PubRec } else { Awaits::PubAck }, history)))
     }
@@ -597,7 +599,7 @@ impl Link<'_> {
     /// Counts a publish of `len` bytes, and charges it to the rate limits.
     fn record_sent(&mut self, now: Instant, len: usize) {
         let (rate, rate_bytes) = rates(&self.context.plan, &self.context.terms);
-        let held = self.memory.pace.spend(now, rate, rate_bytes, len);
+        let held = self.memory.throttle.spend(now, rate, rate_bytes, len);
         let mut counters = self.context.bridge.counters.lock();
         counters.sent += 1;
         counters.held_s += held.as_secs_f64();
@@ -632,7 +634,7 @@ impl Link<'_> {
             awaits,
             message,
             history: history.unwrap_or_default(),
-            end: self.wire.end(),
+            end: self.socket.end(),
             sent_at: now,
         });
     }
@@ -671,7 +673,7 @@ impl Link<'_> {
             return;
         }
         if awaits == Awaits::PubRec {
-            self.exchanges.set(Way::Out, ack.packet_id, None);
+            self.exchanges.set(Direction::Out, ack.packet_id, None);
         }
         let said = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
         let why = format!(
@@ -720,8 +722,8 @@ impl Link<'_> {
 
     /// Sends PUBREL, once the store has forgotten the exchange.
     pub(super) fn release(&mut self, now: Instant, id: PacketId) {
-        self.exchanges.set(Way::Out, id, None);
-        encode_ack(AckKind::PubRel, id, ReasonCode::SUCCESS, self.context.version(), &mut self.wire.output);
+        self.exchanges.set(Direction::Out, id, None);
+        encode_ack(AckKind::PubRel, id, ReasonCode::SUCCESS, self.context.version(), &mut self.socket.output);
         self.await_answer(now, id, Awaits::PubComp, None);
     }
 
@@ -742,7 +744,7 @@ impl Link<'_> {
         let qos = qos.min(self.context.terms.qos_max);
         let packet_id =
             (qos != QoS::AtMostOnce).then(|| self.memory.window.identify(None, qos)).flatten().map(|(id, _)| id);
-        self.context.encode_notice(topic, payload, qos, packet_id, &mut self.wire.output);
+        self.context.encode_notice(topic, payload, qos, packet_id, &mut self.socket.output);
         packet_id.into_iter().for_each(|id| self.await_answer(now, id, Awaits::PubAck, None));
     }
 }
@@ -758,25 +760,25 @@ impl Link<'_> {
             return Ok(false);
         }
         let packet_bytes_max = self.context.bridge.broker.options().protocol.packet_bytes_max;
-        if self.wire.unwritten() > ANSWERS_BYTES_MAX + 2 * packet_bytes_max as usize {
+        if self.socket.unwritten() > ANSWERS_BYTES_MAX + 2 * packet_bytes_max as usize {
             return Ok(false);
         }
         if !std::mem::take(&mut self.receiver.has_rest) {
-            let Poll::Ready(read) = self.wire.poll_read(cx) else { return Ok(false) };
+            let Poll::Ready(read) = self.socket.poll_read(cx) else { return Ok(false) };
             read.map_err(|error| lost(&error))?;
         }
         self.times.heard = now;
         let rules =
             Rules { role: Role::Client, version: Some(self.context.version()), max_packet_size: packet_bytes_max };
-        let mut input = std::mem::take(&mut self.wire.input);
+        let mut input = std::mem::take(&mut self.socket.input);
         let mut used = 0;
         let mut publishes = Vec::new();
         let was_skipping = self.receiver.skipping > 0;
         let result = loop {
-            let skipped = self.receiver.skipping.min(self.wire.filled - used);
+            let skipped = self.receiver.skipping.min(self.socket.filled - used);
             used += skipped;
             self.receiver.skipping -= skipped;
-            let rest = &input[used..self.wire.filled];
+            let rest = &input[used..self.socket.filled];
             match codec::decode(rest, &rules) {
                 Ok(Decoded::Packet { packet, len }) => {
                     used += len;
@@ -787,9 +789,9 @@ impl Link<'_> {
                 Ok(Decoded::Incomplete { .. }) => break Ok(true),
                 Err(violation) if violation.reason == ReasonCode::PACKET_TOO_LARGE && rest[0] >> 4 == 3 => {
                     let Some(oversized) = oversized::read(rest, self.context.version()) else { break Ok(true) };
-                    match self.receiver.skip(&self.context, &oversized, &rules, &mut self.wire.output) {
+                    match self.receiver.skip(&self.context, &oversized, &rules, &mut self.socket.output) {
                         Ok(token) => {
-                            publishes.push(Entering { incoming: None, is_dispatched: false, token, note: None });
+                            publishes.push(IncomingPublish { incoming: None, is_dispatched: false, token, note: None });
                         }
                         Err(violation) => break Err(violated(&violation)),
                     }
@@ -798,14 +800,14 @@ impl Link<'_> {
             }
         };
         self.receiver.take_in(&self.context, publishes);
-        if was_skipping || used == 0 && self.wire.filled > LARGE_BYTES {
+        if was_skipping || used == 0 && self.socket.filled > LARGE_BYTES {
             self.times.waiting = now;
         }
         if used > 0 {
-            input.copy_within(used..self.wire.filled, 0);
+            input.copy_within(used..self.socket.filled, 0);
         }
-        self.wire.input = input;
-        self.wire.filled -= used;
+        self.socket.input = input;
+        self.socket.filled -= used;
         result
     }
 
@@ -813,7 +815,7 @@ impl Link<'_> {
         &mut self,
         now: Instant,
         packet: Packet<'a>,
-        publishes: &mut Vec<Entering<'a>>,
+        publishes: &mut Vec<IncomingPublish<'a>>,
     ) -> Result<(), Ending> {
         match packet {
             Packet::PubAck(ack) => self.handle_ack(now, &ack, Awaits::PubAck),
@@ -828,12 +830,12 @@ impl Link<'_> {
             _ if self.has_said_goodbye => {}
             Packet::Publish(_) | Packet::PubRel(_) => {
                 if let Packet::PubRel(ack) = &packet {
-                    self.exchanges.set(Way::In, ack.packet_id, None);
+                    self.exchanges.set(Direction::In, ack.packet_id, None);
                 }
                 let step = self
                     .receiver
                     .session
-                    .handle(packet, &mut self.wire.output)
+                    .handle(packet, &mut self.socket.output)
                     .map_err(|violation| violated(&violation))?;
                 if let Step::Publish { incoming, token } = step {
                     publishes.extend(self.handle_publish(now, incoming, token));
@@ -849,7 +851,7 @@ impl Link<'_> {
         now: Instant,
         incoming: Incoming<'a>,
         token: Option<PublishToken>,
-    ) -> Option<Entering<'a>> {
+    ) -> Option<IncomingPublish<'a>> {
         self.receiver.received_at = Some(now);
         self.times.message = now;
         let is_resent_later =
@@ -860,7 +862,7 @@ impl Link<'_> {
         }
         let (incoming, is_dispatched) = self.localize(now, incoming).unzip();
         let note = token.and_then(|token| self.exchanges.note_received(token.exactly_once()?, token.fingerprint()));
-        Some(Entering { incoming, is_dispatched: is_dispatched == Some(true), token, note })
+        Some(IncomingPublish { incoming, is_dispatched: is_dispatched == Some(true), token, note })
     }
 
     /// Returns a message in the local form, with true for a message of a queue; `None` for a dropped message.
@@ -918,7 +920,7 @@ impl Link<'_> {
                 }
                 commit::Outcome::Committed(proof) => {
                     self.memory.stall = Duration::ZERO;
-                    self.receiver.session.acknowledge(proof, &mut self.wire.output);
+                    self.receiver.session.acknowledge(proof, &mut self.socket.output);
                 }
                 commit::Outcome::Refused { token, why } => self.refuse(now, token, why),
             }
@@ -928,12 +930,12 @@ impl Link<'_> {
 
     fn refuse(&mut self, now: Instant, token: PublishToken, why: Refused) {
         *self.context.bridge.counters.lock().refused_here.entry(reason_of(why).name().to_owned()).or_default() += 1;
-        token.exactly_once().into_iter().for_each(|id| self.exchanges.set(Way::In, id, None));
+        token.exactly_once().into_iter().for_each(|id| self.exchanges.set(Direction::In, id, None));
         let code = self.receiver.inlet.code_of(why);
         let may_pass = !matches!(why, Refused::ByRule(_))
             && [ReasonCode::QUOTA_EXCEEDED, ReasonCode::IMPLEMENTATION_SPECIFIC].contains(&code);
         if self.receiver.stall.is_none() && !(may_pass && self.context.terms.keeps_session) {
-            return self.receiver.session.discard(token, code, &mut self.wire.output);
+            return self.receiver.session.discard(token, code, &mut self.socket.output);
         }
         self.receiver.session.abandon(token);
         if self.receiver.stall.is_none() {
@@ -1043,7 +1045,7 @@ impl Link<'_> {
     /// Sends SUBSCRIBE for filters with a QoS, or UNSUBSCRIBE for filters without.
     fn ask(&mut self, now: Instant, filters: &[(String, Option<QoS>)]) {
         let Some((packet_id, _)) = self.memory.window.identify(None, QoS::AtLeastOnce) else { return };
-        self.subscriptions.request(&self.context, now, packet_id, filters, &mut self.wire.output);
+        self.subscriptions.request(&self.context, now, packet_id, filters, &mut self.socket.output);
         self.await_answer(now, packet_id, Awaits::Request, None);
     }
 

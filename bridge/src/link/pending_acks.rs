@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, task::Context};
 
-use primer::{Node, internal::journal::CommitId};
+use primer::{Node, internal::storage::CommitId};
 
 /// Part of the window that may wait for a commit that nobody has asked for.
 pub(super) const LAZY_PART: usize = 16;
@@ -17,7 +17,7 @@ pub(super) struct Unstored {
 impl Unstored {
     /// Notes acknowledgements that the outbox has just handed to the store.
     pub(super) fn add(&mut self, node: &Node, count: usize) {
-        let Some(commit) = node.backend().journal().filter(|_| count > 0).map(|journal| journal.store().last()) else {
+        let Some(commit) = node.backend().storage().filter(|_| count > 0).map(|storage| storage.store().last()) else {
             return;
         };
         match self.commits.back_mut() {
@@ -29,18 +29,18 @@ impl Unstored {
     /// Returns the number of acknowledgements that still wait.
     pub(super) fn count(&mut self, node: &Node) -> usize {
         let has_ended =
-            |commit| node.backend().journal().is_some_and(|journal| journal.store().outcome(commit).is_some());
+            |commit| node.backend().storage().is_some_and(|storage| storage.store().outcome(commit).is_some());
         while self.commits.pop_front_if(|(commit, _)| has_ended(*commit)).is_some() {}
         self.commits.iter().map(|(_, count)| count).sum()
     }
 
     /// Wakes the task when the oldest acknowledgements are stored. Asks for a commit if much of the window is blocked.
     pub(super) fn await_room(&self, cx: &Context<'_>, node: &Node, window: usize) {
-        let Some((journal, (oldest, _))) = node.backend().journal().zip(self.commits.front()) else { return };
+        let Some((storage, (oldest, _))) = node.backend().storage().zip(self.commits.front()) else { return };
         if self.commits.iter().map(|(_, count)| count).sum::<usize>() >= window / LAZY_PART {
-            journal.store().hurry();
+            storage.store().hurry();
         }
-        if !journal.store().wake_when(*oldest, cx.waker()) {
+        if !storage.store().wake_when(*oldest, cx.waker()) {
             cx.waker().wake_by_ref();
         }
     }

@@ -10,7 +10,7 @@ use crate::limits::DENIED_TOPIC;
 /// Maximum number of denied topics.
 const DENIED_MAX: usize = 1_024;
 
-/// Experience with hang-ups caused by messages. AWS hangs up on each topic denied by the policy.
+/// History of hang-ups caused by messages. AWS hangs up on each topic denied by the policy.
 #[derive(Debug, Default)]
 pub(super) struct Poison {
     /// Topic of the last such message, and true if the remote has since accepted other topics and not this one.

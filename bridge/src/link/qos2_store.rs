@@ -4,14 +4,14 @@
 //! under the identifier, and `.../in/ID`, with the fingerprint of the received message; both little-endian. A node
 //! of a cluster stores nothing, because another node may go on with the session.
 
-use primer::{Node, Table, internal::journal::Move};
+use primer::{Node, Table, internal::storage::Move};
 use primer_broker::bridging::BrokerName;
 use primer_mqtt::codec::packet::PacketId;
 
 pub(crate) const EXCHANGES: &str = "$bridge-exchanges";
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Way {
+pub(super) enum Direction {
     Out,
     In,
 }
@@ -30,7 +30,7 @@ impl Exchanges {
     pub(super) fn new(node: &Node, bridge: &str, index: usize, address: &str, keeps_session: bool) -> Self {
         let own = format!("{bridge}/{index}/");
         let remote = BrokerName::of_foreign(&[address.as_bytes()]);
-        let is_stored = keeps_session && node.backend().journal().is_some() && node.cluster().is_none();
+        let is_stored = keeps_session && node.backend().storage().is_some() && node.cluster().is_none();
         Self {
             node: node.clone(),
             prefixes: (own.clone(), format!("{own}{}/", remote.as_str())),
@@ -40,8 +40,8 @@ impl Exchanges {
     }
 
     /// Returns the stored exchanges of one direction.
-    pub(super) fn stored(&self, way: Way) -> impl Iterator<Item = (PacketId, u64)> + use<> {
-        let entries = self.node.backend().find_table(EXCHANGES).map(|table| table.entries(&self.key(way, "")));
+    pub(super) fn stored(&self, direction: Direction) -> impl Iterator<Item = (PacketId, u64)> + use<> {
+        let entries = self.node.backend().find_table(EXCHANGES).map(|table| table.entries(&self.key(direction, "")));
         entries.into_iter().flatten().filter_map(|(key, value)| {
             Some((key.rsplit('/').next()?.parse().ok()?, u64::from_le_bytes(value.try_into().ok()?)))
         })
@@ -58,8 +58,8 @@ impl Exchanges {
     }
 
     /// Stores or removes an exchange.
-    pub(super) fn set(&mut self, way: Way, id: PacketId, value: Option<u64>) {
-        let key = self.key(way, id);
+    pub(super) fn set(&mut self, direction: Direction, id: PacketId, value: Option<u64>) {
+        let key = self.key(direction, id);
         let value = value.map(u64::to_le_bytes);
         let value = value.as_ref().map(|value| &value[..]);
         if let Some(table) = self.table().filter(|table| table.get(&key).as_deref() != value) {
@@ -70,7 +70,7 @@ impl Exchanges {
     /// Returns the change for storing a received exchange in the commit of the message.
     pub(super) fn note_received(&mut self, id: PacketId, fingerprint: u32) -> Option<Move> {
         let table = self.table()?;
-        let key = self.key(Way::In, id);
+        let key = self.key(Direction::In, id);
         let value = u64::from(fingerprint).to_le_bytes();
         table.take_in(&key, Some(&value));
         self.is_dirty = true;
@@ -81,7 +81,7 @@ impl Exchanges {
         self.is_stored.then(|| self.node.table(EXCHANGES))
     }
 
-    fn key(&self, way: Way, id: impl std::fmt::Display) -> String {
-        format!("{}{}/{id}", self.prefixes.1, if matches!(way, Way::Out) { "out" } else { "in" })
+    fn key(&self, direction: Direction, id: impl std::fmt::Display) -> String {
+        format!("{}{}/{id}", self.prefixes.1, if matches!(direction, Direction::Out) { "out" } else { "in" })
     }
 }

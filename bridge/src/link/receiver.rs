@@ -1,7 +1,7 @@
 //! Packets of the remote. Publishes pass the session machine of the server and the broker's [`Inlet`], and so
 //! acknowledgements need the same proof as those for clients.
 
-use primer_broker::bridging::{Entering, Inlet, Repeat};
+use primer_broker::bridging::{IncomingPublish, Inlet, Repeat};
 use primer_mqtt::{
     Violation,
     codec::{self, Decoded, Rules, packet::PacketId},
@@ -77,7 +77,7 @@ impl Receiver {
     }
 
     /// Hands publishes to the broker, and counts those that it had seen before.
-    pub(super) fn take_in(&mut self, context: &LinkContext<'_>, publishes: Vec<Entering<'_>>) {
+    pub(super) fn take_in(&mut self, context: &LinkContext<'_>, publishes: Vec<IncomingPublish<'_>>) {
         if !publishes.is_empty() {
             let repeats = self.inlet.publish(publishes);
             let mut counters = context.bridge.counters.lock();

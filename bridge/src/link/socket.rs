@@ -6,12 +6,12 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use primer::{Node, internal::journal::CommitId};
+use primer::{Node, internal::storage::CommitId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::READ_BYTES;
 
-pub(super) struct Wire {
+pub(super) struct LinkSocket {
     stream: primer_dial::Link,
     /// Read buffer, of which the first `filled` bytes are received and not handled.
     pub(super) input: Vec<u8>,
@@ -28,7 +28,7 @@ pub(super) struct Wire {
     pub(super) written: u64,
 }
 
-impl Wire {
+impl LinkSocket {
     pub(super) fn new(stream: primer_dial::Link, input: Vec<u8>) -> Self {
         let filled = input.len();
         let output = Vec::new();
@@ -69,7 +69,7 @@ impl Wire {
         node: &Node,
         is_dirty: &mut bool,
     ) -> Poll<io::Result<()>> {
-        let store = node.backend().journal().map(|journal| journal.store());
+        let store = node.backend().storage().map(|storage| storage.store());
         while self.unwritten() > 0 {
             if self.done == self.writing.len() {
                 self.writing.clear();

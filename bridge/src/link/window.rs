@@ -20,7 +20,7 @@ pub(super) enum Awaits {
     Request,
 }
 
-/// Experience with a message.
+/// History of a message.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct History {
     /// Number of failures that the message may have caused.

@@ -18,9 +18,9 @@ use crate::{
     endpoint::Remote,
     limits::{BATCH_BULK, BATCH_HTTP, BODY_BYTES, RECORD_BYTES, SLOWNESS_MAX, STRIKES_MAX},
     link::Closing,
-    outbox::Lanes,
+    outbox::LaneConsumers,
     plan::Plan,
-    rate_limit::Pace,
+    rate_limit::Throttle,
     status::Phase,
 };
 
@@ -32,7 +32,7 @@ type Failure = (String, Duration);
 
 /// Knowledge about a remote that outlasts a connection.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Experience {
+pub(crate) struct RemoteHistory {
     /// Number of recent time-outs, each of which has halved the batch and doubled the patience.
     slowness: u32,
     /// Number of batches in a row on which the remote has [failed](Verdict::Failed).
@@ -45,8 +45,8 @@ pub(crate) struct Batcher<'b> {
     index: usize,
     plan: Arc<Plan>,
     address: usize,
-    lanes: Lanes,
-    pace: Pace,
+    lanes: LaneConsumers,
+    throttle: Throttle,
     /// The sink, while it is open and no write has it.
     sink: Option<Box<dyn Sink>>,
     /// Batches to send, oldest first. A batch that the remote refuses is split, until the bad messages are alone.
@@ -54,7 +54,7 @@ pub(crate) struct Batcher<'b> {
     /// Write of the first batch, and the time of its start.
     writing: Option<(Write, Instant)>,
     has_progress: bool,
-    pub(crate) experience: Experience,
+    pub(crate) history: RemoteHistory,
     /// Messages on which the remote has failed alone. They wait until it has taken another message.
     suspects: Vec<Delivery>,
     /// Number of the first batches that are such suspects, on their second trial.
@@ -93,20 +93,20 @@ impl<'b> Batcher<'b> {
         index: usize,
         orders: &Orders,
         address: usize,
-        experience: Experience,
+        history: RemoteHistory,
     ) -> Self {
         Self {
             bridge,
             index,
             plan: Arc::clone(&orders.plan),
             address,
-            lanes: Lanes::new(&orders.lanes, prefetch(&orders.plan)),
-            pace: Pace::default(),
+            lanes: LaneConsumers::new(&orders.lanes, prefetch(&orders.plan)),
+            throttle: Throttle::default(),
             sink: None,
             batches: VecDeque::new(),
             writing: None,
             has_progress: false,
-            experience,
+            history,
             suspects: Vec::new(),
             retrials: 0,
             has_found_culprit: false,
@@ -148,7 +148,7 @@ impl<'b> Batcher<'b> {
             plan: Arc::clone(&self.plan),
             address: self.address,
             dialer: Arc::clone(&self.bridge.dialer),
-            patience: self.plan.definition.ack_timeout.0 * (1 << self.experience.slowness),
+            patience: self.plan.definition.ack_timeout.0 * (1 << self.history.slowness),
         }
     }
 
@@ -165,9 +165,9 @@ impl<'b> Batcher<'b> {
         self.writing = None;
         let patience = self.plan.definition.ack_timeout.0;
         if took >= patience && outcome.is_err() {
-            self.experience.slowness = SLOWNESS_MAX.min(self.experience.slowness + 1);
+            self.history.slowness = SLOWNESS_MAX.min(self.history.slowness + 1);
         } else if took < patience / 4 {
-            self.experience.slowness = self.experience.slowness.saturating_sub(outcome.is_ok().into());
+            self.history.slowness = self.history.slowness.saturating_sub(outcome.is_ok().into());
         }
         let (sink, verdict) = outcome.map_err(|why| (why, Duration::ZERO))?;
         self.sink = Some(sink);
@@ -200,7 +200,7 @@ impl<'b> Batcher<'b> {
 
     /// Waits for the rate limit and for messages, and hands the first batch to the sink.
     async fn begin_write(&mut self) {
-        if let Some(at) = self.pace.wait_until(Instant::now()) {
+        if let Some(at) = self.throttle.wait_until(Instant::now()) {
             sleep_until(at).await;
         }
         if self.batches.is_empty() {
@@ -215,7 +215,7 @@ impl<'b> Batcher<'b> {
         let write = sink.write(self.target(), batch);
         let definition = &self.plan.definition;
         let rate = definition.rate.map(|rate| rate / batch.len() as f64);
-        let held = self.pace.spend(Instant::now(), rate, definition.rate_bytes.map(|size| size.0), write.bytes);
+        let held = self.throttle.spend(Instant::now(), rate, definition.rate_bytes.map(|size| size.0), write.bytes);
         let mut counters = self.bridge.counters.lock();
         counters.sent += batch.len() as u64;
         counters.held_s += held.as_secs_f64();
@@ -227,8 +227,8 @@ impl<'b> Batcher<'b> {
         let now = Instant::now();
         let now_ms = self.bridge.broker.node().backend().clock().now_ms();
         let by_rate = definition.rate.map_or(usize::MAX, |rate| rate.ceil() as usize);
-        let count = (batch_max(&self.plan).min(by_rate) >> self.experience.slowness).max(1);
-        let mut room = definition.max_packet_size.map_or(BODY_BYTES, |size| size.bytes()) >> self.experience.slowness;
+        let count = (batch_max(&self.plan).min(by_rate) >> self.history.slowness).max(1);
+        let mut room = definition.max_packet_size.map_or(BODY_BYTES, |size| size.bytes()) >> self.history.slowness;
         let mut batch = Vec::new();
         while batch.len() < count
             && let Some((delivery, _)) = self.lanes.next(cx, now, |_| false)
@@ -260,7 +260,7 @@ impl<'b> Batcher<'b> {
         self.bridge.counters.lock().acknowledged += accepted.len() as u64;
         Delivery::ack_all(accepted);
         if !self.has_found_culprit && self.suspects.is_empty() && self.batches.is_empty() {
-            self.experience.failures = 0;
+            self.history.failures = 0;
         }
         self.retrials += self.suspects.len();
         self.suspects.drain(..).rev().for_each(|suspect| self.batches.push_front(vec![suspect]));
@@ -276,8 +276,8 @@ impl<'b> Batcher<'b> {
     /// At first the batch only comes again, which keeps the order. Then it is split. A message is given up if the remote
     /// fails on it alone, takes a later message, and fails on it again.
     fn handle_failure(&mut self, refusal: Refusal) -> Result<(), Failure> {
-        self.experience.failures = self.experience.failures.saturating_add(1);
-        let is_searching = self.experience.failures > STRIKES_MAX;
+        self.history.failures = self.history.failures.saturating_add(1);
+        let is_searching = self.history.failures > STRIKES_MAX;
         let is_alone = self.batches.front().is_some_and(|batch| batch.len() == 1);
         let suspects = self.suspects.len() + 1;
         let has_later_message = suspects < self.lanes.backlog().min(SUSPECTS_MAX);

@@ -20,7 +20,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use primer::Delivery;
 
-pub(crate) use self::batcher::{Batcher, Experience};
+pub(crate) use self::batcher::{Batcher, RemoteHistory};
 use crate::{
     bridge::Dialer,
     endpoint::{Endpoint, Remote},

@@ -290,7 +290,7 @@ fn tune(socket: &SockRef<'_>, dead_after: Option<Duration>) -> io::Result<()> {
 pub fn reason(error: &io::Error) -> String {
     // With TLS 1.3 a broker refuses a client certificate after the handshake, so any read may return this error.
     if let Some(error) = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) {
-        return tls::words(error);
+        return tls::describe(error);
     }
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),

@@ -18,14 +18,14 @@ use tokio_rustls::TlsConnector;
 
 use super::{Link, LinkError, Server, Tls};
 
+mod error_text;
 #[cfg(test)]
 mod tests;
 mod verify;
 mod version1;
-mod words;
 
+pub(super) use error_text::describe;
 pub use version1::Version1;
-pub(super) use words::words;
 
 /// TLS options with all files read.
 pub type Config = Arc<ClientConfig>;
@@ -64,7 +64,7 @@ fn make(tls: &Tls) -> Result<ClientConfig, String> {
     let mut config = match (&tls.cert, &tls.key) {
         (Some(cert), Some(key)) => {
             let own = certified_key(certificates(cert, "--cert")?, private_key(key)?, &provider);
-            let own = own.map_err(|error| words::own(&error, cert, key))?;
+            let own = own.map_err(|error| error_text::own(&error, cert, key))?;
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
         }
         _ => builder.with_no_client_auth(),
@@ -84,7 +84,7 @@ fn verifier(tls: &Tls, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerC
         authorities = certificates(path, "--cafile")?;
         for certificate in &authorities {
             let added = roots.add(certificate.clone());
-            added.map_err(|error| format!("--cafile {}: {}", path.display(), words::authority(&error)))?;
+            added.map_err(|error| format!("--cafile {}: {}", path.display(), error_text::authority(&error)))?;
         }
     }
     if let Some(path) = &tls.capath {

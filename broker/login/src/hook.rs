@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use primer::Node;
-use primer_broker::access::{Asking, Attempt, Authority, Denial, Grant, Issuer, ReasonCode, Ruling};
+use primer_broker::access::{Attempt, AuthDecision, Authority, Denial, Grant, Issuer, PendingDecision, ReasonCode};
 use serde_json::json;
 use tokio::{sync::Semaphore, time::timeout};
 
@@ -71,31 +71,31 @@ impl Hook {
         })
     }
 
-    async fn judge(&self, node: &Node, attempt: &Attempt<'_>) -> Ruling {
+    async fn judge(&self, node: &Node, attempt: &Attempt<'_>) -> AuthDecision {
         // The login throttle counts guesses by user name, and JSON cannot carry other bytes than UTF-8.
         let (Some(user), Ok(password)) = (attempt.username, std::str::from_utf8(attempt.password.unwrap_or_default()))
         else {
-            return Ruling::NotMine(None);
+            return AuthDecision::NotMine(None);
         };
         let login = Login::new(&self.service.url, user, attempt.client_id, password, self.keep);
-        let yes = |grant| Ruling::Yes { user: Some(Arc::from(user)), grant };
+        let yes = |grant| AuthDecision::Yes { user: Some(Arc::from(user)), grant };
         let is_expired = |grant: &Grant| grant.is_expired(node.backend().clock().unix_ms());
         let refusal = match self.request(attempt, password).await {
             Some(Answer::Allow(grant)) if !is_expired(&grant) => {
                 self.memory.remember(node, login, grant.clone());
                 return yes(grant);
             }
-            Some(Answer::Allow(_)) => Ruling::No(EXPIRED),
-            Some(Answer::Invalid(why)) => Ruling::No((ReasonCode::NOT_AUTHORIZED, why)),
-            Some(Answer::Deny) => Ruling::No(DENIED),
-            Some(Answer::Ignore) => Ruling::NotMine(Some(IGNORED)),
+            Some(Answer::Allow(_)) => AuthDecision::No(EXPIRED),
+            Some(Answer::Invalid(why)) => AuthDecision::No((ReasonCode::NOT_AUTHORIZED, why)),
+            Some(Answer::Deny) => AuthDecision::No(DENIED),
+            Some(Answer::Ignore) => AuthDecision::NotMine(Some(IGNORED)),
             // Otherwise a flood of logins would let a user in whom the service denies by now.
-            None if !self.is_away.load(Relaxed) => return Ruling::No(BUSY),
+            None if !self.is_away.load(Relaxed) => return AuthDecision::No(BUSY),
             Some(Answer::Unusable(_)) | None => {
                 return match self.memory.recall(node, login).await {
                     Some((true, grant)) if !is_expired(&grant) => yes(grant),
-                    Some((false, _)) => Ruling::No(CHANGED),
-                    _ => Ruling::No(AWAY),
+                    Some((false, _)) => AuthDecision::No(CHANGED),
+                    _ => AuthDecision::No(AWAY),
                 };
             }
         };
@@ -133,7 +133,7 @@ impl Authority for Hook {
         Issuer::Hook
     }
 
-    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Asking<'a> {
+    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> PendingDecision<'a> {
         Box::pin(self.judge(node, attempt))
     }
 }

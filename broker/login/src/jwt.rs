@@ -11,7 +11,7 @@ use std::{fs::File, io::Read, path::Path, sync::Arc};
 use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use primer::Node;
 use primer_access::GrantError;
-use primer_broker::access::{Asking, Attempt, Authority, Denial, Grant, Issuer, ReasonCode, Ruling};
+use primer_broker::access::{Attempt, AuthDecision, Authority, Denial, Grant, Issuer, PendingDecision, ReasonCode};
 use serde_json::{Map, Value};
 
 use self::{key::Key, remote_keys::RemoteKeys, token::Token};
@@ -64,23 +64,28 @@ impl Tokens {
         Ok(Self { keys, remote, checks, user_claim: options.user_claim.clone(), leeway_s: options.leeway.as_secs() })
     }
 
-    async fn judge(&self, node: &Node, attempt: &Attempt<'_>) -> Ruling {
-        let Some(token) = attempt.password.and_then(Token::parse) else { return Ruling::NotMine(None) };
+    async fn judge(&self, node: &Node, attempt: &Attempt<'_>) -> AuthDecision {
+        let Some(token) = attempt.password.and_then(Token::parse) else { return AuthDecision::NotMine(None) };
         let mut claims = token.verified_claims(&self.keys);
         if let Some(remote) = self.remote.as_ref().filter(|_| claims.is_none() && token.needs_public_key()) {
             let (keys, is_current) = remote.keys_for(node, &token).await;
             claims = token.verified_claims(&keys);
             if !is_current && !keys.iter().any(|key| token.fits(key)) {
-                return Ruling::NotMine(Some(NO_KEYS));
+                return AuthDecision::NotMine(Some(NO_KEYS));
             }
         }
-        let Some(claims) = claims else { return Ruling::NotMine(Some(UNSIGNED)) };
+        let Some(claims) = claims else { return AuthDecision::NotMine(Some(UNSIGNED)) };
         // A signed token is no guess, so these refusals do not slow down other devices behind the same address.
         self.admit(&claims, attempt, node.backend().clock().unix_ms())
-            .unwrap_or_else(|why| Ruling::No((ReasonCode::NOT_AUTHORIZED, why)))
+            .unwrap_or_else(|why| AuthDecision::No((ReasonCode::NOT_AUTHORIZED, why)))
     }
 
-    fn admit(&self, claims: &Map<String, Value>, attempt: &Attempt<'_>, unix_ms: u64) -> Result<Ruling, &'static str> {
+    fn admit(
+        &self,
+        claims: &Map<String, Value>,
+        attempt: &Attempt<'_>,
+        unix_ms: u64,
+    ) -> Result<AuthDecision, &'static str> {
         let mut grant = Grant::from_claims(Issuer::Token, claims).map_err(|error| match error {
             GrantError::Field(why) => why,
             _ => "the rights in the token are too large",
@@ -107,7 +112,7 @@ impl Tokens {
                 Some(value.as_str().filter(|name| is_name(name)).ok_or("the token has an invalid user name")?)
             }
         };
-        Ok(Ruling::Yes { user: user.map(Arc::from), grant })
+        Ok(AuthDecision::Yes { user: user.map(Arc::from), grant })
     }
 }
 
@@ -116,7 +121,7 @@ impl Authority for Tokens {
         Issuer::Token
     }
 
-    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Asking<'a> {
+    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> PendingDecision<'a> {
         Box::pin(self.judge(node, attempt))
     }
 

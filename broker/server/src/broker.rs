@@ -13,8 +13,8 @@ use primer::{
     error::QueueError,
     internal::{
         cluster::Arrived,
-        frontend::{Along, FoundQueues, Frontend, Journal, Sent, read_keyed_name},
-        journal::{Folder, FolderError, OpenError, Report, Shown},
+        frontend::{FoundQueues, Frontend, JointCommit, NodeStorage, Sent, read_keyed_name},
+        storage::{Folder, FolderError, OpenError, Report, ScanItem},
     },
 };
 use primer_core::{commit::Refused, message::Message};
@@ -153,7 +153,7 @@ impl Broker {
         for (pattern, definition) in &hub.settings.options().queues {
             hub.plane.node.define(pattern, definition.clone())?;
         }
-        let wills = open_journal(&hub)?;
+        let wills = open_storage(&hub)?;
         hub.loops.restore(&hub.plane.node);
         hub.diagnostics.audit.start(&hub.plane.node);
         hub.plane.node.backend().run()?;
@@ -396,8 +396,8 @@ impl Broker {
         }
         let hub = self.hub;
         let closed = primer::internal::system::spawn_blocking(move || {
-            if let Some(journal) = hub.plane.journal() {
-                journal.close();
+            if let Some(storage) = hub.plane.storage() {
+                storage.close();
             }
         });
         if let Err(error) = closed.await {
@@ -461,7 +461,7 @@ impl Broker {
 }
 
 /// Opens the store, if configured, and restores its content. Returns the wills that are due.
-fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
+fn open_storage(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     let Some(DataOptions { directory, store }) = &hub.settings.options().data else {
         return join(hub).map(|()| Vec::new());
     };
@@ -471,25 +471,25 @@ fn open_journal(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     let mut found = Found::default();
     let mut queues = FoundQueues::default();
     let mut rows = 0;
-    let opened = Journal::open(disk, store.clone(), clock, Found::outline, &mut |state, shown| {
-        if let Shown::Message(stored) = shown {
+    let opened = NodeStorage::open(disk, store.clone(), clock, Found::meta, &mut |state, scan_item| {
+        if let ScanItem::Message(stored) = scan_item {
             rows += u64::from(state.queue(stored.queue).is_some_and(|queue| read_keyed_name(&queue.name).is_some()));
         }
-        if !queues.take(clock, state, &shown) {
-            found.take(clock, state, &shown);
+        if !queues.take(clock, state, &scan_item) {
+            found.take(clock, state, &scan_item);
         }
     });
     let failed = |source| StartError::Store { directory: directory.clone(), source };
-    let (journal, state, mut report) = opened.map_err(failed)?;
+    let (storage, state, mut report) = opened.map_err(failed)?;
     report.messages = report.messages.saturating_sub(rows); // to an operator, devices are no messages
-    hub.plane.keep_in(journal);
+    hub.plane.keep_in(storage);
     hub.diagnostics.set_report(report);
-    let Some(journal) = hub.plane.journal() else { return Ok(Vec::new()) };
-    journal.store().on_alarm(alarm(hub));
+    let Some(storage) = hub.plane.storage() else { return Ok(Vec::new()) };
+    storage.store().on_alarm(alarm(hub));
     hub.plane.node.backend().restore(queues, &state); // before the sessions, which may consume from queues
     accounts::restore(hub);
     join(hub)?; // before the subscriptions, which the other nodes have to know
-    Ok(found.restore(hub, journal, &state))
+    Ok(found.restore(hub, storage, &state))
 }
 
 /// Publishes the wills of the connections that have ended with the last process.
@@ -514,10 +514,10 @@ fn join(hub: &Hub) -> Result<(), StartError> {
 struct Programs(Weak<Hub>);
 
 impl Frontend for Programs {
-    fn publish(&self, messages: &[(Message, Sent)], along: Option<&mut Along>) -> Result<(), Refused> {
+    fn publish(&self, messages: &[(Message, Sent)], joint: Option<&mut JointCommit>) -> Result<(), Refused> {
         let Some(hub) = self.0.upgrade() else { return Err(Refused::Stopping) };
         let mut batch = Batch::begin(&hub);
-        let is_from_qos_0 = along.as_ref().is_some_and(|along| along.is_from_qos_0);
+        let is_from_qos_0 = joint.as_ref().is_some_and(|joint| joint.is_from_qos_0);
         for (message, sent) in messages {
             let provenance =
                 Provenance { passage: Passage::ANEW, hops: sent.hops, is_from_qos_0, ..Provenance::DIRECT };
@@ -525,8 +525,8 @@ impl Frontend for Programs {
             let publication = Publication { provenance: &provenance, ..publication };
             pipeline::publish_unacknowledged(&hub, &mut batch, &publication, pipeline::Via::Program);
         }
-        if let Some(along) = along {
-            batch.join(&hub, along);
+        if let Some(joint) = joint {
+            batch.join(&hub, joint);
         }
         batch.finish(&hub);
         Ok(())

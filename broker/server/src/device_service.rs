@@ -39,7 +39,7 @@ pub struct Departure<'a> {
 
 /// Decision of the service about a publish.
 #[derive(Debug)]
-pub enum Handling {
+pub enum PublishDecision {
     /// The message goes to its destinations, with this payload if one is given.
     Pass(Option<Vec<u8>>),
     /// The message is for the service alone. The acknowledgement waits for the confirmation.
@@ -86,7 +86,7 @@ pub trait DeviceService: Debug + Send + Sync + 'static {
 
     /// Decides about a publish to a topic with one of the service's prefixes, after the ACL and the rules. `by` is
     /// `None` for wills and delayed messages.
-    fn handle_publish(&self, by: Option<&Identity>, topic: &str, payload: &[u8]) -> Handling;
+    fn handle_publish(&self, by: Option<&Identity>, topic: &str, payload: &[u8]) -> PublishDecision;
 
     /// Passes the service's own retained messages to `take`, like
     /// [`primer::internal::frontend::RetainedStore::look_up`]. `after` is the service's result of the last call.

@@ -24,7 +24,7 @@ use crate::{
     session::{authorization, hub::Hub},
 };
 pub use crate::{
-    device_service::{Departure, DeviceLogin, DeviceService, Handling, Take},
+    device_service::{Departure, DeviceLogin, DeviceService, PublishDecision, Take},
     stats::traffic::Totals,
 };
 

@@ -8,19 +8,19 @@ use crate::{
 
 /// Processes moves after the end of their commits. Moves of failed commits are reverted or repeated.
 pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
-    let Some(journal) = hub.plane.journal() else { return };
+    let Some(storage) = hub.plane.storage() else { return };
     let may_publish = may_publish(&hub.plane);
     let mut again = Vec::new();
     let mut restored = Vec::new();
     let mut refused = Vec::new();
     let mut moves = hub.uncommitted.lock();
-    for id in moves.decided(journal) {
+    for id in moves.decided(storage) {
         let Some((is_durable, moved)) = moves.take(id) else { continue };
         match moved {
-            Moved::Retained(replaced) if is_durable => replaced.let_go(journal, &mut batch.draft),
+            Moved::Retained(replaced) if is_durable => replaced.let_go(storage, &mut batch.draft),
             Moved::Retained(replaced) => {
                 if let Some(replaced) = moves.inherit(replaced) {
-                    restored.extend(replaced.put_back(&hub.plane, journal, &mut batch.draft));
+                    restored.extend(replaced.put_back(&hub.plane, storage, &mut batch.draft));
                 }
             }
             Moved::Leftover(rest) if is_durable => again.push((true, Moved::Leftover(rest))),

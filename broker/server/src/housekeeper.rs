@@ -97,7 +97,7 @@ async fn run(hub: Arc<Hub>) {
                 primer::internal::system::spawn(async move { hub.diagnostics.audit.save(&hub.plane.node).await });
             }
             hub.access.quotas.tidy(batch.now_ms);
-            hub.parties.delayed.release(batch.now_ms);
+            hub.tenants.delayed.release(batch.now_ms);
             hub.pulls.forget(batch.now_ms);
             hub.diagnostics.watch.end_leases(batch.now_ms);
             hub.diagnostics.topics.forget_old(batch.now_ms);
@@ -138,20 +138,20 @@ fn tell_alarm(hub: &Hub, known: &mut Option<String>) {
     }
 }
 
-/// Answers the store's request for room: the parties with the most data in the store give up messages.
+/// Answers the store's request for room: the tenants with the most data in the store give up messages.
 async fn make_room(hub: &Hub, answered: &mut u64) {
-    let Some(journal) = hub.plane.journal() else { return };
-    let room = journal.store().room();
+    let Some(storage) = hub.plane.storage() else { return };
+    let room = storage.store().room();
     if room.number > *answered {
         *answered = room.number;
         let freed = eviction::make_room(hub, &room).await;
-        journal.store().evicted(room.number, freed);
+        storage.store().evicted(room.number, freed);
     }
 }
 
 /// Lets queues and sessions give up the messages that the store has lost, so that they are fetched from other nodes.
 async fn handle_damage(hub: &Hub) {
-    let Some(lost) = hub.plane.journal().and_then(|journal| journal.store().take_lost()) else { return };
+    let Some(lost) = hub.plane.storage().and_then(|storage| storage.store().take_lost()) else { return };
     hub.plane.node.backend().lose(&lost);
     for sessions in hub.registry.all().chunks(SWEEP_SLICE) {
         sessions.iter().for_each(|session| loading::lose_all(hub, &mut session.lock(), &lost));
@@ -162,8 +162,8 @@ async fn handle_damage(hub: &Hub) {
 fn expire_retained(plane: &Plane, replication: &Replication, batch: &mut Batch) {
     let mut expired: Vec<Message> = Vec::new();
     plane.retained.expire(&plane.budget, batch.now_ms, TURN_MAX, |RetainedMessage { message, kept, .. }| {
-        if let Some((journal, kept)) = plane.journal().zip(kept) {
-            batch.draft.change(kept.gone(journal.retained.id));
+        if let Some((storage, kept)) = plane.storage().zip(kept) {
+            batch.draft.change(kept.gone(storage.retained.id));
         }
         if plane.node.cluster().is_some() {
             expired.push(message);

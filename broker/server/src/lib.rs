@@ -72,7 +72,7 @@ mod token_bucket;
 pub mod transport;
 mod will;
 
-pub use primer::{self, internal::journal};
+pub use primer::{self, internal::storage};
 
 pub use self::{
     auth::scram::SCRAM_ITERATIONS,

@@ -98,7 +98,7 @@ pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// connection keeps its memory, so that it does not allocate in each turn.
 pub(crate) const IDLE_BYTES_MAX: u16 = 1024;
 
-/// Divisor of the memory limit. While less than this part is free, the greediest party makes room at once.
+/// Divisor of the memory limit. While less than this part is free, the greediest tenant makes room at once.
 pub(crate) const URGENT_PART: usize = 16;
 
 /// Divisor of the memory limit. A user who keeps no more than this part in retained and delayed messages may add to
@@ -416,5 +416,5 @@ pub(crate) const STEPS_PER_CLOCK_READ: usize = 16;
 /// Bytes of topics after which a turn ends. An alias of two bytes can stand for 64 KiB, which each message copies.
 pub(crate) const TOPIC_BYTES_PER_TURN_MAX: usize = 1 << 20;
 
-/// Number of `$browse` subscriptions that a party may have under way. They are served one after another.
+/// Number of `$browse` subscriptions that a tenant may have under way. They are served one after another.
 pub(crate) const BROWSES_MAX: usize = 64;

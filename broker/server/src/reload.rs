@@ -28,7 +28,7 @@ pub enum LimitsError {
     },
 }
 
-/// Returns the lowest limit under which the budget is not short, so that no party has to give up messages.
+/// Returns the lowest limit under which the budget is not short, so that no tenant has to give up messages.
 const fn least_limit(used_bytes: usize) -> usize {
     used_bytes + used_bytes.div_ceil(primer_core::limits::SHARE_FACTOR)
 }
@@ -43,8 +43,8 @@ pub(crate) fn set_limits(acceptor: &Acceptor, wanted: Options) -> Result<usize, 
     }
     let options = Arc::new(with_limits_of(&hub.settings.options(), wanted));
     hub.settings.replace(&options);
-    if let Some((journal, data)) = hub.plane.journal().zip(options.data.as_ref()) {
-        journal.store().set_options(&data.store);
+    if let Some((storage, data)) = hub.plane.storage().zip(options.data.as_ref()) {
+        storage.store().set_options(&data.store);
     }
     hub.plane.budget.set_limit(limit_bytes);
     acceptor.follow_options();

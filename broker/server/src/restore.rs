@@ -18,9 +18,10 @@ use primer::{
                 wire::{Exchanges, Message as _, Runs},
             },
         },
-        frontend::{Clock, FoundQueues, Journal, RetainedMessage},
-        journal::{
-            self, Change, Draft, Outline, QueueId, QueueState, RETAINED, Run, Shown, StoreState, Stored, Whereabouts,
+        frontend::{Clock, FoundQueues, NodeStorage, RetainedMessage},
+        storage::{
+            self, Change, Draft, Location, MessageMeta, QueueId, QueueState, RETAINED, Run, ScanItem, StoreState,
+            Stored,
         },
     },
 };
@@ -50,7 +51,7 @@ use crate::{
 /// A retained message.
 struct Own {
     position: u64,
-    at: Whereabouts,
+    at: Location,
     note: Vec<u8>,
     message: Message,
 }
@@ -73,10 +74,10 @@ impl FoundMessages {
 
     /// Adds messages whose positions are free. `leased` has the QoS of a single message that was in flight.
     fn add(&mut self, clock: &Clock, run: &Run, leased: Option<QoS>) {
-        if let Some((writer, number)) = run.outline.message_id {
+        if let Some((writer, number)) = run.meta.message_id {
             self.message_ids.insert_run(run.position, MessageId { writer, number }, run.count.into());
         }
-        let span = journal::span(clock, run, delivery::cost(0, &Ids::None));
+        let span = storage::span(clock, run, delivery::cost(0, &Ids::None));
         match leased {
             Some(qos) => drop(self.leased.insert(run.position, (span.all, qos))),
             None => self.waiting.insert(span),
@@ -99,20 +100,16 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    /// Returns the outline of a message of a session or a queue. This is the store's [`journal::Outliner`].
-    pub(crate) fn outline(name: &[u8], stored: &Stored<'_>) -> Option<Outline> {
-        if name.first() == Some(&schema::SESSION) {
-            Some(outline_of(stored))
-        } else {
-            FoundQueues::outline(name, stored)
-        }
+    /// Returns the metadata of a message of a session or a queue. This is the store's [`storage::MetaReader`].
+    pub(crate) fn meta(name: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
+        if name.first() == Some(&schema::SESSION) { Some(meta_of(stored)) } else { FoundQueues::meta(name, stored) }
     }
 
     /// Adds messages that belong to no queue.
-    pub(crate) fn take(&mut self, clock: &Clock, state: &StoreState, shown: &Shown<'_>) {
-        match shown {
-            Shown::Run(run) => self.sessions.entry(run.queue).or_default().add(clock, run, None),
-            Shown::Message(stored) => self.take_whole(clock, state, stored),
+    pub(crate) fn take(&mut self, clock: &Clock, state: &StoreState, scan_item: &ScanItem<'_>) {
+        match scan_item {
+            ScanItem::Run(run) => self.sessions.entry(run.queue).or_default().add(clock, run, None),
+            ScanItem::Message(stored) => self.take_whole(clock, state, stored),
         }
     }
 
@@ -121,7 +118,7 @@ impl Found {
         let expires_at_ms = clock.from_steady(stored.expires_steady_ms.map(SteadyTime::from_ms));
         let own = || {
             let message = schema::message(stored.content, expires_at_ms)?;
-            let at = Whereabouts::At { sequence: stored.sequence, len: stored.len };
+            let at = Location::At { sequence: stored.sequence, len: stored.len };
             Some(Own { position: stored.position, at, note: stored.note.to_vec(), message })
         };
         if &*queue.name == RETAINED {
@@ -139,14 +136,14 @@ impl Found {
         // The tag 0 undoes a lease.
         let is_leased = queue.leases.get(&position).is_some_and(|tag| *tag != 0);
         let leased = stored.note.first().and_then(|flags| schema::qos_of(*flags)).filter(|_| is_leased);
-        found.add(clock, &Run::of(stored, outline_of(stored)), leased);
+        found.add(clock, &Run::of(stored, meta_of(stored)), leased);
     }
 
     /// Moves the collected data into the hub. Returns the wills of the connections that have ended with the last
     /// process.
-    pub(crate) fn restore(mut self, hub: &Hub, journal: &Journal, state: &StoreState) -> Vec<Due> {
+    pub(crate) fn restore(mut self, hub: &Hub, storage: &NodeStorage, state: &StoreState) -> Vec<Due> {
         let mut draft = Draft::default();
-        self.restore_retained(&hub.plane, journal, &mut draft);
+        self.restore_retained(&hub.plane, storage, &mut draft);
         let mut ended: Vec<Arc<SharedSession>> = Vec::new();
         let mut leftovers = Vec::new();
         let newest: BTreeMap<_, _> = state.queues().map(|(queue, known)| (known.name.clone(), queue)).collect();
@@ -170,12 +167,12 @@ impl Found {
                 continue;
             }
             let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
-            let is_over = Self::restore_session(hub, journal, &session, queue, known, messages);
+            let is_over = Self::restore_session(hub, storage, &session, queue, known, messages);
             if is_over {
                 ended.push(session);
             }
         }
-        journal.store().note(draft);
+        storage.store().note(draft);
         if self.left_out > 0 {
             tracing::error!("{} messages in the store could not be taken in", self.left_out);
             hub.plane.drops.add(Reason::Damaged, self.left_out);
@@ -192,7 +189,7 @@ impl Found {
                 StoredRest { durable: Box::new(durable), stubs, is_shared: true, has_will: false },
             );
             // No acknowledgement depends on the commit.
-            let _ = journal.store().submit(draft);
+            let _ = storage.store().submit(draft);
             if let Some(rest) = rest {
                 share_handover::go_on(rest, hub, false);
             }
@@ -200,14 +197,14 @@ impl Found {
         wills
     }
 
-    fn restore_retained(&mut self, plane: &Plane, journal: &Journal, draft: &mut Draft) {
+    fn restore_retained(&mut self, plane: &Plane, storage: &NodeStorage, draft: &mut Draft) {
         // The last message of a topic counts, in case an earlier message is still there.
         self.retained.sort_unstable_by_key(|own| own.position);
         for own in self.retained.drain(..) {
-            journal.retained.take(own.position);
-            let kept = journal::StoredMessage { position: own.position, at: own.at };
+            storage.retained.take(own.position);
+            let kept = storage::StoredMessage { position: own.position, at: own.at };
             if retained_in_cluster::is_deleted(plane, own.message.topic(), &own.note) {
-                draft.change(kept.gone(journal.retained.id));
+                draft.change(kept.gone(storage.retained.id));
                 continue;
             }
             let qos = own.note.first().copied().unwrap_or(0) & 3;
@@ -225,7 +222,7 @@ impl Found {
                 Ok(published) => {
                     retained_in_cluster::restore(plane, &own.message, qos, &own.note);
                     if let Some(replaced) = published.replaced.and_then(|replaced| replaced.kept) {
-                        draft.change(replaced.gone(journal.retained.id));
+                        draft.change(replaced.gone(storage.retained.id));
                     }
                 }
                 Err(_no_room) => self.left_out += 1,
@@ -236,7 +233,7 @@ impl Found {
     /// Restores a session. Returns true if the session has expired.
     fn restore_session(
         hub: &Hub,
-        journal: &Journal,
+        storage: &NodeStorage,
         session: &Arc<SharedSession>,
         queue: QueueId,
         known: &QueueState,
@@ -263,7 +260,7 @@ impl Found {
         if stored_gone_at.is_none() && state.lifetime.expiry_s() != SESSION_NEVER_EXPIRES {
             // Each further crash would otherwise begin the expiry anew.
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
-            durable.submit(journal);
+            durable.submit(storage);
         }
         let life_ms = u64::from(state.lifetime.expiry_s()) * 1000;
         let ends_at_ms = match state.lifetime.expiry_s() {
@@ -284,11 +281,11 @@ impl Found {
             state.active.queue.floor().0.max(known.floor())
         };
         for position in &lost_leases {
-            let at = Whereabouts::Nowhere;
+            let at = Location::Nowhere;
             durable.change(Change::Gone { queue, position: *position, floor, at });
         }
         state.active.queue.skip_to(Position(known.next_free()));
-        durable.note(journal);
+        durable.note(storage);
         state.durable = Some(Box::new(durable));
         // A session that has not ended may have gone on at another node.
         if gone_at != schema::ENDED {
@@ -340,7 +337,7 @@ impl Found {
 
     fn restore_messages(state: &mut crate::session::SessionState, known: &QueueState, messages: &mut FoundMessages) {
         for (stub, qos) in messages.leased.values() {
-            let at = Whereabouts::At { sequence: stub.reference, len: stub.len };
+            let at = Location::At { sequence: stub.reference, len: stub.len };
             let item = Queued { at, qos: *qos, cost: stub.cost, expires_at_ms: stub.expires_at_ms, ..Queued::blank() };
             state.active.queue.restore_leased(stub.position, item);
         }
@@ -355,24 +352,24 @@ impl Found {
     }
 }
 
-/// Returns the outline of a message of a session.
-fn outline_of(stored: &Stored<'_>) -> Outline {
+/// Returns the metadata of a message of a session.
+fn meta_of(stored: &Stored<'_>) -> MessageMeta {
     let message_id = schema::message_id_of(stored.note).map(|id| (id.writer, id.number));
-    Outline { message_id, expires_steady_ms: stored.expires_steady_ms, ..Outline::default() }
+    MessageMeta { message_id, expires_steady_ms: stored.expires_steady_ms, ..MessageMeta::default() }
 }
 
 /// Brings the expiry of restored messages and sessions nearer, because the broker was off for longer than its wall
 /// clock has shown at the start. A negative time postpones the expiry of the messages.
 pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
-    let Some(journal) = hub.plane.journal() else { return };
+    let Some(storage) = hub.plane.storage() else { return };
     let is_restored = |retained: &RetainedMessage| match retained.kept.as_ref().map(|kept| &kept.at) {
-        Some(Whereabouts::At { sequence, .. }) => journal.is_restored(*sequence),
+        Some(Location::At { sequence, .. }) => storage.is_restored(*sequence),
         _ => false,
     };
     hub.plane.retained.hasten_expiry(&hub.plane.budget, missed_ms, is_restored);
     for session in hub.registry.all() {
         let mut state = session.lock();
-        state.active.queue.hasten_expiry(missed_ms, |sequence| journal.is_restored(sequence));
+        state.active.queue.hasten_expiry(missed_ms, |sequence| storage.is_restored(sequence));
         // A session that has at most its whole life left at the time 0 was left before the start. In a cluster, the
         // session's row has its end.
         let life_ms = u64::from(state.lifetime.expiry_s()) * 1000;

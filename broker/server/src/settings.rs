@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use arc_swap::{ArcSwap, Guard};
-use primer::internal::journal::Sync;
+use primer::internal::storage::Sync;
 use primer_core::{address::FilterAddress, backlog::Bounds};
 use primer_mqtt::ReasonCode;
 

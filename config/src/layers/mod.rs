@@ -19,7 +19,7 @@ use crate::{
     logs::LogRule,
     problem::{Origin, Problems},
     queues::QueueRule,
-    schema::{Checked, Given, Key, Takes, Transport},
+    schema::{Checked, FlagArgument, Given, Key, Transport},
 };
 
 pub use self::environment::ip_address;
@@ -173,9 +173,9 @@ fn of_keys(flags: &Flags, problems: &mut Problems) -> Vec<Setting> {
         let Some(key) = crate::schema::find(name) else { continue };
         let Some(flag) = key.flag else { continue };
         let origin = Origin::Flag(format!("--{}", flag.long));
-        let text = match flag.takes {
-            Takes::Nothing { value, .. } => value.to_owned(),
-            Takes::Value(_) => texts.join("\n"),
+        let text = match flag.argument {
+            FlagArgument::Nothing { value, .. } => value.to_owned(),
+            FlagArgument::Value(_) => texts.join("\n"),
         };
         settings.extend(setting(name, key, Given::Word(&text), Path::new(""), origin, problems));
     }

@@ -1,6 +1,6 @@
 //! Messages for unknown names, with suggestions.
 
-use primer_core::renamed;
+use primer_core::renamed_settings;
 
 use crate::{
     mosquitto,
@@ -29,7 +29,7 @@ pub(super) fn table(name: &str) -> String {
 
 /// Returns the message for an unknown key of a table.
 pub(super) fn key(table: &str, name: &str) -> String {
-    if let Some(new) = renamed::setting(name) {
+    if let Some(new) = renamed_settings::setting(name) {
         return format!("this key is now called `{new}`");
     }
     let own = section(table).map_or(&[][..], |section| &section.keys);

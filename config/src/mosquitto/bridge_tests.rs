@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::{
     Flags,
     mosquitto::{Imported, ReportSection, Service, import, import_for},
-    testing::Imagined,
+    testing::FakeMachine,
 };
 
 const HEAD: &str = "connection b\naddress h\n";
@@ -16,7 +16,7 @@ const USUAL: &str = "notify = \"$SYS/broker/connection/%c/state\"\nversion = \"3
 /// Imports a file, and checks that the result is a valid configuration.
 #[track_caller]
 fn imported(text: &str) -> Imported {
-    let machine = Imagined::default().file("m.conf", text).file("/acl", "");
+    let machine = FakeMachine::default().file("m.conf", text).file("/acl", "");
     let imported = import(Path::new("m.conf"), &machine).unwrap_or_else(|faults| panic!("{text}: {faults}"));
     let loaded = machine.file("primer.toml", &imported.toml).load(&Flags::default());
     assert!(!loaded.unwrap_or_else(|faults| panic!("{text}: {faults}")).bridges.is_empty(), "{text}");
@@ -180,18 +180,18 @@ fn a_wrong_line_is_a_fault() {
         ("restart_timeout 30 5", "1: connection: b: retry: "),
         ("connection c", "3: connection: c: address: "),
     ] {
-        let machine = Imagined::default().file("m.conf", &format!("{HEAD}{text}"));
+        let machine = FakeMachine::default().file("m.conf", &format!("{HEAD}{text}"));
         let faults = import(Path::new("m.conf"), &machine).unwrap_err().to_string();
         assert!(faults.starts_with(&format!("m.conf:{fault}")) && faults.lines().count() == 1, "{text}\n{faults}");
     }
-    let faults = import(Path::new("m.conf"), &Imagined::default().file("m.conf", "topic #")).unwrap_err();
+    let faults = import(Path::new("m.conf"), &FakeMachine::default().file("m.conf", "topic #")).unwrap_err();
     assert!(faults.to_string().contains("no `connection` precedes it"), "{faults}");
 }
 
 #[test]
 fn a_service_gets_copies_of_the_certificates_but_not_of_the_authorities_of_the_system() {
     let text = format!("{HEAD}bridge_cafile /etc/ssl/certs/all.crt\nbridge_certfile /m/a.crt\nbridge_keyfile /m/a.key");
-    let machine = Imagined::default().file("m.conf", &text);
+    let machine = FakeMachine::default().file("m.conf", &text);
     let imported = import_for(Path::new("m.conf"), &machine, Some(&Service::default())).unwrap();
     let copied: Vec<_> = imported.copies.iter().map(|copy| copy.from.to_str().unwrap()).collect();
     assert_eq!(copied, ["/m/a.crt", "/m/a.key"]);

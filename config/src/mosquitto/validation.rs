@@ -8,7 +8,7 @@ use std::{
 
 use super::report::Report;
 use crate::{
-    Flags, Machine, Origin, Thing,
+    FileKind, Flags, Machine, Origin,
     schema::{self, Form},
 };
 
@@ -40,8 +40,8 @@ impl Machine for WithResult<'_> {
         self.machine.list(folder)
     }
 
-    fn look(&self, path: &Path) -> Option<Thing> {
-        if path == NAME { Some(Thing::File) } else { self.machine.look(path) }
+    fn look(&self, path: &Path) -> Option<FileKind> {
+        if path == NAME { Some(FileKind::File) } else { self.machine.look(path) }
     }
 
     fn memory_bytes(&self) -> u64 {

@@ -10,12 +10,12 @@ pub struct Flag {
     /// Single-letter name.
     pub short: Option<char>,
     /// Argument of the option.
-    pub takes: Takes,
+    pub argument: FlagArgument,
 }
 
 /// Argument of an option.
 #[derive(Debug, Clone, Copy)]
-pub enum Takes {
+pub enum FlagArgument {
     /// A value; the help shows this name for the value.
     Value(&'static str),
     /// No argument: the option sets a fixed value.
@@ -41,16 +41,19 @@ pub(super) static FLAGS: &[Flag] = &[
         key: "log.level",
         long: "verbose",
         short: Some('v'),
-        takes: Takes::Nothing { value: "debug", doc: "Log debug messages." },
+        argument: FlagArgument::Nothing { value: "debug", doc: "Log debug messages." },
     },
     Flag {
         key: "http.enabled",
         long: "no-http",
         short: None,
-        takes: Takes::Nothing { value: "false", doc: "Run without dashboard, REST API, metrics and health checks." },
+        argument: FlagArgument::Nothing {
+            value: "false",
+            doc: "Run without dashboard, REST API, metrics and health checks.",
+        },
     },
 ];
 
 const fn with_value(key: &'static str, long: &'static str, value_name: &'static str) -> Flag {
-    Flag { key, long, short: None, takes: Takes::Value(value_name) }
+    Flag { key, long, short: None, argument: FlagArgument::Value(value_name) }
 }

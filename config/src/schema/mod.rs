@@ -16,7 +16,7 @@ use serde::Serialize;
 
 pub(crate) use self::probe::Form;
 pub use self::{
-    flags::{Flag, Takes},
+    flags::{Flag, FlagArgument},
     key::{Checked, Default, Given, Key},
     listeners::Transport,
 };

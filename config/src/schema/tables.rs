@@ -11,7 +11,7 @@
 use confique::Config;
 use primer::internal::{
     cluster::{CopySync, UnderReplicated},
-    journal::BUDGET_BYTES_MIN,
+    storage::BUDGET_BYTES_MIN,
 };
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@ use toml::Value;
 
 use super::{Loaded, allows_anonymous, has_logins, listeners::own_files};
 use crate::{
-    Machine, Thing,
+    FileKind, Machine,
     effective::{Entry, Listener, listener_keys},
     problem::{Origin, Problems},
     schema::{Form, Transport, named_keys},
@@ -40,15 +40,15 @@ pub(super) fn run(loaded: Loaded<'_>, machine: &dyn Machine, problems: &mut Prob
 /// Returns a message for each path of a key that does not exist, or leads to the wrong type of file.
 fn missing_files(entry: &Entry, machine: &dyn Machine) -> Vec<String> {
     let wanted = match entry.key.form {
-        Form::File | Form::Files => Thing::File,
-        Form::Folder => Thing::Folder,
+        Form::File | Form::Files => FileKind::File,
+        Form::Folder => FileKind::Folder,
         _ => return Vec::new(),
     };
     let fault = |path: &str| match (wanted, machine.look(Path::new(path))) {
-        (Thing::File, None) => Some(format!("{path}: there is no such file")),
-        (Thing::File, Some(Thing::Folder)) => Some(format!("{path} is a folder, not a file")),
-        (Thing::Folder, None) => Some(format!("{path}: there is no such directory")),
-        (Thing::Folder, Some(Thing::File)) => Some(format!("{path} is a file, not a folder")),
+        (FileKind::File, None) => Some(format!("{path}: there is no such file")),
+        (FileKind::File, Some(FileKind::Folder)) => Some(format!("{path} is a folder, not a file")),
+        (FileKind::Folder, None) => Some(format!("{path}: there is no such directory")),
+        (FileKind::Folder, Some(FileKind::File)) => Some(format!("{path} is a file, not a folder")),
         _ => None,
     };
     entry.value.iter().flat_map(|value| texts_in(&value.exact)).filter_map(fault).collect()

@@ -18,8 +18,8 @@ use primer_broker::{
     DataOptions, Options,
     access::AccessFiles,
     cluster::{ClusterOptions, Invitation},
-    journal::{self, Sync},
     options::{Dialect, Overlap, ShareStrategy},
+    storage::{self, Sync},
 };
 use primer_core::backlog::OverflowPolicy;
 use primer_login::{HookOptions, JwtOptions};
@@ -434,7 +434,7 @@ fn cluster(Tables { cluster, node, .. }: &Tables) -> ClusterOptions {
 
 fn data(Tables { storage, sessions, .. }: &Tables, machine: &dyn Machine) -> Option<DataOptions> {
     let directory = optional(&storage.directory)?;
-    let store = journal::Options {
+    let store = storage::Options {
         sync: match storage.sync {
             SyncPoint::Background => Sync::Background,
             SyncPoint::Batch => Sync::Batch,
@@ -446,7 +446,7 @@ fn data(Tables { storage, sessions, .. }: &Tables, machine: &dyn Machine) -> Opt
         gather: *storage.gather,
         daily_write_budget_bytes: *storage.daily_write_budget,
         evicts: sessions.overflow == Overflow::DropOldest,
-        ..journal::Options::default()
+        ..storage::Options::default()
     };
     Some(DataOptions { directory, store })
 }
@@ -462,7 +462,7 @@ pub fn disk_bytes(machine: &dyn Machine, folder: &Path) -> u64 {
     // Logs give up their oldest records to keep an eighth of the limit free.
     let for_logs = used.div_ceil(7).min(machine.log_bytes(folder));
     let kept = used.saturating_add((used / 2).min(free / 4 * 3).max(for_logs));
-    half.clamp(journal::BUDGET_BYTES_MIN, DISK_BYTES).max(kept)
+    half.clamp(storage::BUDGET_BYTES_MIN, DISK_BYTES).max(kept)
 }
 
 // The types of the keys bound the numbers. If a type of this machine is smaller, its maximum means no bound.

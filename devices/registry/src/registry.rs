@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use primer::internal::{frontend::KeyedTable, journal::PackedMap};
+use primer::internal::{frontend::KeyedTable, storage::PackedMap};
 use primer_access::device_secret::{looks_like_secret, secret_of};
 use primer_broker::{
     access::{Attempt, Denial, Grant, Identity, Issuer, ReasonCode},
@@ -245,7 +245,7 @@ fn is_its_user(known: &Registration, identity: &Identity) -> bool {
 
 /// Checks that the disk takes changes.
 pub(crate) fn check_disk(host: &DeviceHost) -> Result<(), String> {
-    host.node().backend().journal().map_or(Ok(()), |journal| journal.admits().map_err(|why| why.to_string()))
+    host.node().backend().storage().map_or(Ok(()), |storage| storage.admits().map_err(|why| why.to_string()))
 }
 
 /// Returns random bytes of the system.

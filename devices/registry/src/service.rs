@@ -7,12 +7,12 @@ use primer::internal::{cluster::Confirmation, frontend::RetainedPage};
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::{
     access::{Attempt, Denial, Grant, Identity, ReasonCode, is_assigned},
-    devices::{Departure, DeviceHost, DeviceLogin, DeviceService, Handling, Take, Totals},
+    devices::{Departure, DeviceHost, DeviceLogin, DeviceService, PublishDecision, Take, Totals},
 };
 use primer_core::{
     address::{DEVICE, PROVISION_REQUEST, PROVISION_RESPONSE, SHADOW},
     commit::Refused,
-    shares::PartyId,
+    shares::TenantId,
 };
 use primer_devices::{
     claim::{self, ClaimError},
@@ -65,9 +65,9 @@ impl Service {
     }
 
     /// Answers a request for credentials, once the registration is durable.
-    fn provision(&self, identity: &Identity, payload: &[u8]) -> Handling {
-        if let Err(why) = self.saver.admits(PartyId::NOBODY) {
-            return Handling::Refused(why);
+    fn provision(&self, identity: &Identity, payload: &[u8]) -> PublishDecision {
+        if let Err(why) = self.saver.admits(TenantId::NOBODY) {
+            return PublishDecision::Refused(why);
         }
         let result = self.claims.redeem(&self.registry, &self.presences, identity.peer.ip(), payload);
         match &result {
@@ -93,7 +93,7 @@ impl Service {
         } else {
             drop(answer(true));
         }
-        Handling::Taken(confirmation)
+        PublishDecision::Taken(confirmation)
     }
 
     /// Returns true if the registry keeps the presence of a client.
@@ -179,22 +179,22 @@ impl DeviceService for Service {
         }
     }
 
-    fn handle_publish(&self, by: Option<&Identity>, topic: &str, payload: &[u8]) -> Handling {
+    fn handle_publish(&self, by: Option<&Identity>, topic: &str, payload: &[u8]) -> PublishDecision {
         let stranger = by.filter(|by| by.is_provisioning());
         match (stranger, &self.twins, &self.sparkplug) {
             (Some(stranger), ..) if topic == PROVISION_REQUEST => self.provision(stranger, payload),
-            (Some(_), ..) => Handling::Refused(Refused::NotAuthorized),
+            (Some(_), ..) => PublishDecision::Refused(Refused::NotAuthorized),
             (_, Some(twins), _) if topic.starts_with(SHADOW) => {
-                twins.handle_publish(by.map_or(PartyId::NOBODY, Identity::party), topic, payload)
+                twins.handle_publish(by.map_or(TenantId::NOBODY, Identity::tenant), topic, payload)
             }
             (.., Some(aware)) if topic.starts_with(sparkplug::TOPIC_PREFIX) => {
                 aware.handle_publish(&self.presences, by, by.map(|by| link(by, 0)).unwrap_or_default(), topic, payload)
             }
             // Without claims, these are ordinary topics, which a bridge may take to a ThingsBoard.
             _ if topic.starts_with('/') && (topic != PROVISION_RESPONSE || self.claims.table.is_empty()) => {
-                Handling::Pass(None)
+                PublishDecision::Pass(None)
             }
-            _ => Handling::Refused(Refused::NotAuthorized),
+            _ => PublishDecision::Refused(Refused::NotAuthorized),
         }
     }
 

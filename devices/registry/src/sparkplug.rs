@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use primer::Message;
 use primer_broker::{
     access::Identity,
-    devices::{Departure, DeviceHost, Handling, Totals},
+    devices::{Departure, DeviceHost, PublishDecision, Totals},
 };
-use primer_core::shares::PartyId;
+use primer_core::shares::TenantId;
 use primer_devices::{
     presence::Link,
     registration::is_id,
@@ -61,15 +61,15 @@ impl Sparkplug {
         link: Link,
         topic: &str,
         payload: &[u8],
-    ) -> Handling {
-        let Some(parsed) = SparkplugTopic::parse(topic) else { return Handling::Pass(None) };
+    ) -> PublishDecision {
+        let Some(parsed) = SparkplugTopic::parse(topic) else { return PublishDecision::Pass(None) };
         let levels = [parsed.group, parsed.node].into_iter().chain(parsed.device);
         let id = format!("{TOPIC_PREFIX}{}", levels.collect::<Vec<_>>().join("/"));
         let bd_seq = SparkplugFacts::read(payload).and_then(|facts| facts.bd_seq);
         if parsed.lifecycle == Lifecycle::Birth {
-            let party = by.map_or(PartyId::NOBODY, Identity::party);
-            if let Err(why) = self.saver.admits(party) {
-                return Handling::Refused(why);
+            let tenant = by.map_or(TenantId::NOBODY, Identity::tenant);
+            if let Err(why) = self.saver.admits(tenant) {
+                return PublishDecision::Refused(why);
             }
             if is_id(&id) && (presences.has_room_for(&link) || presences.get(&id).is_some()) {
                 if let Some(by) = by {
@@ -77,12 +77,12 @@ impl Sparkplug {
                 }
                 presences.connect(&id, link, Totals::default());
             }
-            self.retain(party, id, bd_seq, Message::new(payload).topic(parsed.certificate_topic()));
-            return Handling::Pass(None);
+            self.retain(tenant, id, bd_seq, Message::new(payload).topic(parsed.certificate_topic()));
+            return PublishDecision::Pass(None);
         }
         if parsed.device.is_some() {
             presences.end(&id, "DDEATH");
-            return Handling::Pass(None);
+            return PublishDecision::Pass(None);
         }
         // The will of an earlier connection may come after the next birth.
         let pending = self.born.lock().get(&id).copied();
@@ -90,7 +90,7 @@ impl Sparkplug {
         if born.zip(bd_seq).is_none_or(|(born, dead)| born == dead) {
             devices_of(presences, &id).iter().chain([&id]).for_each(|id| presences.end(id, "NDEATH"));
         }
-        Handling::Pass(sparkplug::with_timestamp(payload, self.host.node().backend().clock().unix_ms()))
+        PublishDecision::Pass(sparkplug::with_timestamp(payload, self.host.node().backend().clock().unix_ms()))
     }
 
     /// Ends the edge nodes and devices that were born on a connection. Not each has a will that says so.
@@ -119,7 +119,7 @@ impl Sparkplug {
         command.map(|(topic, payload)| Message::new(payload).topic(topic).qos(0))
     }
 
-    fn retain(&self, party: PartyId, id: String, bd_seq: Option<u64>, certificate: Message) {
+    fn retain(&self, tenant: TenantId, id: String, bd_seq: Option<u64>, certificate: Message) {
         self.born.lock().insert(id.clone(), bd_seq);
         let born = Arc::clone(&self.born);
         let saver = Arc::clone(&self.saver);
@@ -135,7 +135,7 @@ impl Sparkplug {
             });
             vec![certificate.qos(1).retain(true)]
         });
-        self.saver.add(party, bytes, Continuation { next, published: None });
+        self.saver.add(tenant, bytes, Continuation { next, published: None });
     }
 
     fn facts(&self, id: &str) -> Option<SparkplugFacts> {

@@ -25,14 +25,14 @@ const TIDY_MS: u64 = 3_600_000;
 
 /// Limiter of the saves that nobody waits for.
 #[derive(Debug)]
-struct Pace {
+struct SaveLimiter {
     /// Saves that may be made at once.
     credit: u64,
     credited_ms: u64,
     saved_ms: u64,
 }
 
-impl Pace {
+impl SaveLimiter {
     /// Returns true if it is time for a save: of changed rows, or of the sign that the node still runs.
     fn is_due(&mut self, now_ms: u64, interval_ms: u64, has_changes: bool, has_devices: bool) -> bool {
         if now_ms >= self.credited_ms + interval_ms {
@@ -58,15 +58,15 @@ pub(crate) async fn run(service: Arc<Service>) {
     }
     let mut ticks = interval(Duration::from_millis(TICK_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut pace = Pace { credit: SAVE_BURST, credited_ms: 0, saved_ms: node.backend().clock().now_ms() };
+    let mut limiter = SaveLimiter { credit: SAVE_BURST, credited_ms: 0, saved_ms: node.backend().clock().now_ms() };
     let mut tidied_ms = 0;
-    let mut has_doubts_due = false;
+    let mut has_suspicions_due = false;
     loop {
         let is_tick = tokio::select! {
             biased;
             _ = ticks.tick() => true,
             () = service.saver.work.notified() => false,
-            () = tokio::task::yield_now(), if has_doubts_due || presences.has_events() => false,
+            () = tokio::task::yield_now(), if has_suspicions_due || presences.has_events() => false,
         };
         let now_ms = node.backend().clock().now_ms();
         let mut is_due = false;
@@ -77,14 +77,14 @@ pub(crate) async fn run(service: Arc<Service>) {
             let is_used = presences.has_readers() || !service.registry.table.is_empty();
             let interval_ms = if is_used { SAVE_INTERVAL_MS.0 } else { SAVE_INTERVAL_MS.1 };
             let has_changes = presences.table.has_unsaved() || tables(&service).any(KeyedTable::has_unsaved);
-            is_due = pace.is_due(now_ms, interval_ms, has_changes, presences.has_connected());
+            is_due = limiter.is_due(now_ms, interval_ms, has_changes, presences.has_connected());
             if is_due {
                 presences.note_alive();
             }
         }
         follow_cluster(&service);
-        if is_tick || has_doubts_due && !presences.has_events() {
-            has_doubts_due = !presences.decide_doubts();
+        if is_tick || has_suspicions_due && !presences.has_events() {
+            has_suspicions_due = !presences.decide_suspicions();
         }
         let requested = service.saver.take();
         if requested.is_some() || is_due || presences.has_events() {
@@ -125,8 +125,8 @@ async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
         is_durable = check_disk(&service.host).is_ok();
         let (events, has_all_rows) = service
             .presences
-            .fill(&mut step, (is_durable && node.backend().journal().is_some()).then_some(&mut saving));
-        left.retain(|table| !is_durable || !saving.add(table, [], &mut step.along().draft));
+            .fill(&mut step, (is_durable && node.backend().storage().is_some()).then_some(&mut saving));
+        left.retain(|table| !is_durable || !saving.add(table, [], &mut step.joint().draft));
         let committed = if requested.is_some() { step.commit().await } else { step.commit_lazily().await };
         is_durable &= committed.is_ok();
         service.presences.stored(events);
@@ -182,8 +182,8 @@ mod tests {
     use super::*;
 
     fn saves_in_a_day(interval_ms: u64, has_changes: bool, has_devices: bool) -> usize {
-        let mut pace = Pace { credit: SAVE_BURST, credited_ms: 0, saved_ms: 0 };
-        (1..=86_400).filter(|second| pace.is_due(second * 1_000, interval_ms, has_changes, has_devices)).count()
+        let mut limiter = SaveLimiter { credit: SAVE_BURST, credited_ms: 0, saved_ms: 0 };
+        (1..=86_400).filter(|second| limiter.is_due(second * 1_000, interval_ms, has_changes, has_devices)).count()
     }
 
     #[test]

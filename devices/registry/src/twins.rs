@@ -13,10 +13,10 @@ use primer::{
         frontend::{KeyedTable, RetainedPage},
     },
 };
-use primer_broker::devices::{DeviceHost, Handling, Take};
+use primer_broker::devices::{DeviceHost, PublishDecision, Take};
 use primer_core::{
     commit::Refused,
-    shares::{PartyId, Shares},
+    shares::{Shares, TenantId},
     topic,
 };
 use primer_devices::twin::{
@@ -50,26 +50,26 @@ pub(crate) struct Twins {
 #[derive(Debug, Default)]
 struct Writers {
     /// User and bytes, by the key of the twin.
-    by_key: BTreeMap<Box<str>, (PartyId, usize)>,
+    by_key: BTreeMap<Box<str>, (TenantId, usize)>,
     shares: Shares,
 }
 
 impl Writers {
-    fn charge(&mut self, key: &str, party: PartyId, document_bytes: usize) {
+    fn charge(&mut self, key: &str, tenant: TenantId, document_bytes: usize) {
         /// Memory of a row and of its entry here, beside the key and the document.
         const OVERHEAD_BYTES: usize = 64;
 
         self.release(key);
-        if party != PartyId::NOBODY {
+        if tenant != TenantId::NOBODY {
             let bytes = key.len() + document_bytes + OVERHEAD_BYTES;
-            self.shares.add(party, bytes);
-            self.by_key.insert(key.into(), (party, bytes));
+            self.shares.add(tenant, bytes);
+            self.by_key.insert(key.into(), (tenant, bytes));
         }
     }
 
     fn release(&mut self, key: &str) {
-        if let Some((party, bytes)) = self.by_key.remove(key) {
-            self.shares.remove(party, bytes);
+        if let Some((tenant, bytes)) = self.by_key.remove(key) {
+            self.shares.remove(tenant, bytes);
         }
     }
 }
@@ -88,22 +88,26 @@ impl Twins {
     }
 
     /// Takes a publish below `$aws/things/`.
-    pub(crate) fn handle_publish(&self, party: PartyId, topic: &str, payload: &[u8]) -> Handling {
+    pub(crate) fn handle_publish(&self, tenant: TenantId, topic: &str, payload: &[u8]) -> PublishDecision {
         let Some((id, operation)) = ShadowId::from_request_topic(topic) else {
             let is_answer = topic.split('/').nth(3) == Some("shadow");
-            return if is_answer { Handling::Refused(Refused::NotAuthorized) } else { Handling::Pass(None) };
+            return if is_answer {
+                PublishDecision::Refused(Refused::NotAuthorized)
+            } else {
+                PublishDecision::Pass(None)
+            };
         };
-        if let Err(why) = self.saver.admits(party) {
-            return Handling::Refused(why);
+        if let Err(why) = self.saver.admits(tenant) {
+            return PublishDecision::Refused(why);
         }
         // One answer is for the document, and one for its messages.
         let confirmation = Confirmation::of(2);
         let confirmed = Arc::clone(&confirmation);
-        self.request(party, id, operation, payload, Some(Arc::clone(&confirmation)), move |outcome, is_durable| {
+        self.request(tenant, id, operation, payload, Some(Arc::clone(&confirmation)), move |outcome, is_durable| {
             confirmed.confirm(if is_durable { Ok(()) } else { Err(Refused::DiskFailed) });
             outcome.messages().cloned().collect()
         });
-        Handling::Taken(confirmation)
+        PublishDecision::Taken(confirmation)
     }
 
     /// Carries out a request of an operator.
@@ -114,7 +118,7 @@ impl Twins {
         payload: &[u8],
     ) -> Option<ShadowOutcome> {
         let (sender, receiver) = oneshot::channel();
-        self.request(PartyId::NOBODY, id, operation, payload, None, move |outcome, _| {
+        self.request(TenantId::NOBODY, id, operation, payload, None, move |outcome, _| {
             let messages = outcome.messages_after_http().cloned().collect();
             // The caller may have given up.
             let _ = sender.send(outcome);
@@ -127,7 +131,7 @@ impl Twins {
     /// confirms `published`.
     fn request(
         &self,
-        party: PartyId,
+        tenant: TenantId,
         id: ShadowId<'_>,
         operation: ShadowOperation,
         payload: &[u8],
@@ -144,7 +148,7 @@ impl Twins {
         let failure = ShadowOutcome::rejected(operation, payload, ShadowRejection::Internal, now.unix_ms);
         let key = id.check().map_or_else(|_| String::new(), |()| key(id));
         let free = self.room();
-        let room = if writers.shares.is_exceeded(party, free) { 0 } else { free };
+        let room = if writers.shares.is_exceeded(tenant, free) { 0 } else { free };
         let is_new = operation == ShadowOperation::Update && self.table.get(&key, |_| Some(())).is_none();
         let may_change = check_disk(&self.host).is_ok() && !(is_new && self.keys_of(id.thing).len() >= SHADOWS_MAX);
         let mut outcome = failure.clone();
@@ -158,7 +162,7 @@ impl Twins {
             }
             outcome = applied;
             if let Some(new) = &new {
-                writers.charge(&key, party, new.len());
+                writers.charge(&key, tenant, new.len());
             }
             new.map(Some)
         });
@@ -179,7 +183,7 @@ impl Twins {
                 .map(|one| Message::new(one.payload).topic([&base, one.suffix].concat()).qos(1))
                 .collect()
         };
-        self.saver.add(party, bytes, Continuation { next: Box::new(next), published });
+        self.saver.add(tenant, bytes, Continuation { next: Box::new(next), published });
     }
 
     /// Returns the bytes by which the twins may grow.
@@ -273,8 +277,8 @@ impl Twins {
 
         // Other nodes remove twins too.
         let Writers { by_key, shares } = &mut *self.turn.lock();
-        for (_, (party, bytes)) in by_key.extract_if(.., |key, _| self.table.get(key, |_| Some(())).is_none()) {
-            shares.remove(party, bytes);
+        for (_, (tenant, bytes)) in by_key.extract_if(.., |key, _| self.table.get(key, |_| Some(())).is_none()) {
+            shares.remove(tenant, bytes);
         }
     }
 

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use primer::{Message, internal::cluster::Confirmation};
 use primer_core::{
     commit::Refused,
-    shares::{PartyId, Shares},
+    shares::{Shares, TenantId},
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -50,24 +50,24 @@ impl Saver {
     }
 
     /// Checks that there is room for another request of a client.
-    pub(crate) fn admits(&self, party: PartyId) -> Result<(), Refused> {
+    pub(crate) fn admits(&self, tenant: TenantId) -> Result<(), Refused> {
         let requests = self.requests.lock();
         let free = ANSWER_BYTES_MAX.saturating_sub(requests.bytes);
-        if free > 0 && !requests.shares.is_exceeded(party, free) { Ok(()) } else { Err(Refused::Overloaded) }
+        if free > 0 && !requests.shares.is_exceeded(tenant, free) { Ok(()) } else { Err(Refused::Overloaded) }
     }
 
     /// Calls `next` once all changes so far are durable, and the other nodes know them. `bytes` is its memory.
     pub(crate) fn then(&self, bytes: usize, next: impl FnOnce(bool) -> Vec<Message> + Send + 'static) {
-        self.add(PartyId::NOBODY, bytes, Continuation { next: Box::new(next), published: None });
+        self.add(TenantId::NOBODY, bytes, Continuation { next: Box::new(next), published: None });
     }
 
-    /// Like [`then`](Self::then), for a party that pays for the memory, and may wait for the messages as well.
-    pub(crate) fn add(&self, party: PartyId, bytes: usize, continuation: Continuation) {
+    /// Like [`then`](Self::then), for a tenant that pays for the memory, and may wait for the messages as well.
+    pub(crate) fn add(&self, tenant: TenantId, bytes: usize, continuation: Continuation) {
         const OVERHEAD_BYTES: usize = 256;
         let mut requests = self.requests.lock();
         requests.continuations.push(continuation);
         requests.bytes += bytes + OVERHEAD_BYTES;
-        requests.shares.add(party, bytes + OVERHEAD_BYTES);
+        requests.shares.add(tenant, bytes + OVERHEAD_BYTES);
         drop(requests);
         self.hurry();
     }

@@ -1,4 +1,4 @@
-//! Figures of one rule in a dry run.
+//! Statistics of one rule in a dry run.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,7 +20,7 @@ const NANOS_MAX: u64 = 100_000_000_000;
 
 /// Calls of a rule, with their results, outputs and costs.
 #[derive(Debug, Clone, Default)]
-pub struct Figures {
+pub struct DryRunStats {
     /// Messages of the run, also those that the rule does not match.
     pub messages: u64,
     /// Calls of the rule.
@@ -45,7 +45,7 @@ pub struct Figures {
     times: Option<Histogram<u64>>,
 }
 
-impl Figures {
+impl DryRunStats {
     /// Counts a call.
     pub(super) fn add(&mut self, given: &Msg, called: &CallResult) {
         let nanos = nanos(called.took);
@@ -102,7 +102,7 @@ impl Figures {
         sum as f64 / (self.calls.max(1)) as f64
     }
 
-    /// Returns the figures as JSON.
+    /// Returns the statistics as JSON.
     #[must_use]
     pub fn to_json(&self) -> Value {
         let failures = self.failures.iter().map(|(reason, (count, first, topic))| {

@@ -13,9 +13,9 @@ pub(super) fn module() -> Module {
 }
 
 /// Progress of a native function over its input, with a deadline check at intervals.
-struct Pace(usize);
+struct DeadlineCheck(usize);
 
-impl Pace {
+impl DeadlineCheck {
     fn go(&mut self, bytes: usize) -> Outcome<()> {
         self.0 = self.0.saturating_add(bytes).saturating_add(size_of::<Dynamic>());
         if self.0 < SIZE_A_LOOK {
@@ -40,9 +40,9 @@ fn is_same(ctx: &NativeCallContext, one: &mut Dynamic, other: &mut Dynamic) -> O
 /// per element without any limit.
 fn find(ctx: &NativeCallContext, array: &mut Array, value: &Dynamic, from: usize) -> Outcome<Option<usize>> {
     let bytes = memory_usage::bytes(value);
-    let mut pace = Pace(0);
+    let mut check = DeadlineCheck(0);
     for (index, item) in array.iter_mut().enumerate().skip(from) {
-        pace.go(bytes)?;
+        check.go(bytes)?;
         if is_same(ctx, item, &mut value.clone())? {
             return Ok(Some(index));
         }
@@ -128,12 +128,12 @@ mod array_functions {
     /// Returns true if both arrays have the same elements in the same order.
     #[rhai_fn(name = "==", return_raw, pure)]
     pub fn equals(ctx: NativeCallContext, one: &mut Array, mut other: Array) -> Outcome<bool> {
-        let mut pace = Pace(0);
+        let mut check = DeadlineCheck(0);
         if one.len() != other.len() {
             return Ok(false);
         }
         for (one, other) in one.iter_mut().zip(&mut other) {
-            pace.go(0)?;
+            check.go(0)?;
             if !is_same(&ctx, one, other)? {
                 return Ok(false);
             }
@@ -163,8 +163,8 @@ mod array_functions {
     /// Returns the numbers or texts of the array in ascending order.
     #[rhai_fn(return_raw, pure)]
     pub fn order(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
-        let mut pace = Pace(0);
-        sorted(array.clone(), &mut |one, other| pace.go(0).and_then(|()| natural_order(&ctx, one, other)))
+        let mut check = DeadlineCheck(0);
+        sorted(array.clone(), &mut |one, other| check.go(0).and_then(|()| natural_order(&ctx, one, other)))
     }
 
     /// Returns the numbers or texts of the array in descending order.

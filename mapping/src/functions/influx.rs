@@ -4,7 +4,7 @@ use rhai::{Dynamic, INT, ImmutableString, Map, Module, NativeCallContext, plugin
 
 use super::{Outcome, failed, shown, text_fits};
 use crate::{
-    call::{Call, with_call},
+    call::{CallState, with_call},
     values,
 };
 
@@ -65,7 +65,7 @@ fn line(measurement: &str, tags: &Map, fields: &Map, time_unix_ns: i128) -> Resu
 ///
 /// InfluxDB keeps one point for each series and time, and many messages arrive in one millisecond. A time of the
 /// broker therefore gets the message's position as its nanoseconds, which is the same when the message comes again.
-fn point_time(call: &Call, time_unix_ms: INT) -> i128 {
+fn point_time(call: &CallState, time_unix_ms: INT) -> i128 {
     let is_of_broker = [call.origin.time_unix_ms, call.now_unix_ms].contains(&time_unix_ms.cast_unsigned());
     let within_ms = if is_of_broker { call.origin.position % NS_PER_MS } else { 0 };
     i128::from(time_unix_ms) * i128::from(NS_PER_MS) + i128::from(within_ms)

@@ -11,9 +11,9 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
     Shared, common_scripts,
-    ingress::Guards,
+    ingress::IngressRules,
+    instance::RuleInstance,
     library::{From, Library},
-    member::Member,
     queued,
     rule_queue::{self, RuleQueue},
 };
@@ -67,16 +67,16 @@ pub(crate) struct Active {
     pub(crate) library: Library,
     pub(crate) ruleset: Arc<Ruleset>,
     runners: BTreeMap<String, Runner>,
-    /// Members of current rules, and of removed rules whose last batch is still under way. A rule that returns in that
-    /// time has the same state.
-    known: BTreeMap<String, Weak<Member>>,
+    /// Instances of current rules, and of removed rules whose last batch is still under way. A rule that returns in
+    /// that time has the same state.
+    known: BTreeMap<String, Weak<RuleInstance>>,
 }
 
 /// Running rule of stage `queued`.
 #[derive(Debug)]
 struct Runner {
     place: RuleQueue,
-    member: Arc<Member>,
+    instance: Arc<RuleInstance>,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
@@ -241,18 +241,18 @@ impl Active {
     /// Replaces the running rules by the rules of a new set.
     fn put(&mut self, shared: &Arc<Shared>, ruleset: Ruleset) {
         let ruleset = Arc::new(ruleset);
-        let mut members = Vec::with_capacity(ruleset.rules().len());
+        let mut instances = Vec::with_capacity(ruleset.rules().len());
         for rule in ruleset.rules() {
             let known = self.known.get(rule.id()).and_then(Weak::upgrade);
-            let member = known.unwrap_or_else(|| Arc::new(Member::new(&shared.node, rule)));
-            member.becomes(rule);
-            members.push(member);
+            let instance = known.unwrap_or_else(|| Arc::new(RuleInstance::new(&shared.node, rule)));
+            instance.becomes(rule);
+            instances.push(instance);
         }
-        members.iter().for_each(|member| member.history.lock().share(members.len()));
-        self.known.retain(|_, member| member.strong_count() > 0);
-        self.known.extend(members.iter().map(|member| (member.id.to_string(), Arc::downgrade(member))));
+        instances.iter().for_each(|instance| instance.history.lock().share(instances.len()));
+        self.known.retain(|_, instance| instance.strong_count() > 0);
+        self.known.extend(instances.iter().map(|instance| (instance.id.to_string(), Arc::downgrade(instance))));
         let mut gone = std::mem::take(&mut self.runners);
-        for (rule, member) in ruleset.rules().iter().zip(&members) {
+        for (rule, instance) in ruleset.rules().iter().zip(&instances) {
             let Some(place) = RuleQueue::of(rule) else { continue };
             let stays = gone.remove(rule.id()).filter(|runner| {
                 let stays = runner.place.is_same(&place) && !runner.task.is_finished();
@@ -268,13 +268,13 @@ impl Active {
                     }
                     Runner { place, ..runner }
                 }
-                None => Runner::start(shared, place, Arc::clone(member)),
+                None => Runner::start(shared, place, Arc::clone(instance)),
             };
             self.runners.insert(rule.id().to_owned(), runner);
         }
-        let is_guarding = ruleset.has_ingress();
-        *shared.guards.current.write() = Arc::new(Guards { ruleset: Arc::clone(&ruleset), members });
-        shared.guards.is_any.store(is_guarding, std::sync::atomic::Ordering::Release);
+        let has_ingress_rules = ruleset.has_ingress();
+        *shared.ingress_rules.current.write() = Arc::new(IngressRules { ruleset: Arc::clone(&ruleset), instances });
+        shared.ingress_rules.is_any.store(has_ingress_rules, std::sync::atomic::Ordering::Release);
         for runner in gone.into_values() {
             runner.end(shared, None);
         }
@@ -293,8 +293,8 @@ impl Active {
             .map(|(id, _)| id.clone())
             .collect();
         for id in ended {
-            if let Some(Runner { place, member, .. }) = self.runners.remove(&id) {
-                self.runners.insert(id, Runner::start(shared, place, member));
+            if let Some(Runner { place, instance, .. }) = self.runners.remove(&id) {
+                self.runners.insert(id, Runner::start(shared, place, instance));
             }
         }
     }
@@ -322,13 +322,13 @@ impl Active {
 }
 
 impl Runner {
-    fn start(shared: &Arc<Shared>, place: RuleQueue, member: Arc<Member>) -> Self {
+    fn start(shared: &Arc<Shared>, place: RuleQueue, instance: Arc<RuleInstance>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let task = match place.take(&shared.node) {
             Ok(consumer) => {
                 let node = shared.node.clone();
                 let own = place.clone();
-                let rule = queued::run(Arc::clone(shared), Arc::clone(&member), consumer, stopped);
+                let rule = queued::run(Arc::clone(shared), Arc::clone(&instance), consumer, stopped);
                 primer::internal::system::spawn_on(&shared.runtime, async move {
                     tokio::select! {
                         biased;
@@ -339,14 +339,14 @@ impl Runner {
             }
             Err(error) => {
                 let why = format!("it gets no messages of the queue {:?}: {error}", place.queue);
-                let before = member.last_failure.lock().replace(why.clone());
+                let before = instance.last_failure.lock().replace(why.clone());
                 if before.as_ref() != Some(&why) {
-                    tracing::error!(rule = &*member.id, "{why}"); // logged once, because the start is repeated
+                    tracing::error!(rule = &*instance.id, "{why}"); // logged once, because the start is repeated
                 }
                 primer::internal::system::spawn_on(&shared.runtime, std::future::ready(()))
             }
         };
-        Self { place, member, stop, task }
+        Self { place, instance, stop, task }
     }
 
     /// Stops the rule. Releases its queue and group, unless the next version uses the same queue and group.

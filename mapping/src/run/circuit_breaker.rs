@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::shares::PartyId;
+use primer_core::shares::TenantId;
 
 use crate::message::Origin;
 
@@ -32,7 +32,7 @@ const CLIENTS_MAX: usize = 1_024;
 pub(crate) struct CircuitBreaker {
     /// Strikes in a row, whoever has sent the messages.
     in_a_row: AtomicU32,
-    by_client: Mutex<BTreeMap<(PartyId, PartyId), Strikes>>,
+    by_client: Mutex<BTreeMap<(TenantId, TenantId), Strikes>>,
     /// True unless `by_client` is empty, so that a sound rule takes no lock.
     has_strikes: AtomicBool,
 }
@@ -103,8 +103,8 @@ impl CircuitBreaker {
 }
 
 /// The client identifier counts too, because all devices of a site may have one login.
-fn client_of(origin: &Origin) -> (PartyId, PartyId) {
-    (PartyId::of_user(origin.user.as_deref()), PartyId::named(&origin.client))
+fn client_of(origin: &Origin) -> (TenantId, TenantId) {
+    (TenantId::of_user(origin.user.as_deref()), TenantId::named(&origin.client))
 }
 
 #[cfg(test)]

@@ -67,5 +67,5 @@ pub(super) fn newest_within(messages: &[Msg], bytes_max: usize) -> Vec<Value> {
 }
 
 fn of_this_node(shared: &Shared, rule: &str, last: usize) -> Vec<Msg> {
-    shared.member(rule).map(|member| member.history.lock().last(last)).unwrap_or_default()
+    shared.instance(rule).map(|instance| instance.history.lock().last(last)).unwrap_or_default()
 }

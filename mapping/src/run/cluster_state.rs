@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Shared,
     commands::{SPARE, beside},
-    member::Member,
+    instance::RuleInstance,
     view::queue_of,
 };
 use crate::{
@@ -62,12 +62,12 @@ pub(super) fn serve(shared: &Arc<Shared>) {
 pub(super) async fn get(
     shared: Arc<Shared>,
     request: GetState,
-    call: frontend::Call,
+    context: frontend::CommandContext,
 ) -> Result<StateEntries, CommandError> {
-    let member = shared.member(&request.rule)?;
-    let only = request.node.or_else(|| only_node(&shared, &member));
+    let instance = shared.instance(&request.rule)?;
+    let only = request.node.or_else(|| only_node(&shared, &instance));
     let nodes = shared.node.cluster().filter(|_| only.is_none()).map_or(1, |cluster| cluster.peers().len().max(1));
-    let question = AskState { rule: request.rule, room: call.room.saturating_sub(SPARE) / nodes };
+    let question = AskState { rule: request.rule, room: context.room.saturating_sub(SPARE) / nodes };
     let Replies { by_node, missing } = shared.node.backend().gather(question, &shared, only.as_deref()).await?;
     let mut parts = by_node.into_iter();
     let (node, mut all) = parts.next().unwrap_or_default();
@@ -80,8 +80,8 @@ pub(super) async fn get(
 }
 
 pub(super) async fn reset(shared: Arc<Shared>, request: ResetState) -> Result<StateCleared, CommandError> {
-    let member = shared.member(&request.rule)?;
-    let only = request.node.or_else(|| only_node(&shared, &member));
+    let instance = shared.instance(&request.rule)?;
+    let only = request.node.or_else(|| only_node(&shared, &instance));
     let call = ClearState { rule: request.rule };
     let Replies { by_node, missing } = shared.node.backend().gather(call, &shared, only.as_deref()).await?;
     let entries = by_node.into_iter().try_fold(0, |sum, (_, cleared)| cleared.map(|count| count.saturating_add(sum)));
@@ -89,18 +89,18 @@ pub(super) async fn reset(shared: Arc<Shared>, request: ResetState) -> Result<St
 }
 
 /// Returns the node with the one state of a rule. The local copy stands in if the leader is no broker.
-fn only_node(shared: &Shared, member: &Member) -> Option<String> {
+fn only_node(shared: &Shared, instance: &RuleInstance) -> Option<String> {
     let cluster = shared.node.cluster()?;
-    let leader = shared.node.find_queue(&queue_of(&member.rule())?)?.info().leader?;
+    let leader = shared.node.find_queue(&queue_of(&instance.rule())?)?.info().leader?;
     let broker = cluster.brokers().into_iter().find(|peer| peer.id == leader);
     Some(broker.map_or_else(|| cluster.name().to_owned(), |peer| peer.member.name))
 }
 
 fn read(shared: &Shared, question: &AskState) -> StateEntries {
     let mut answer = StateEntries::default();
-    let Ok(member) = shared.member(&question.rule) else { return answer };
+    let Ok(instance) = shared.instance(&question.rule) else { return answer };
     let mut shown_bytes = 0;
-    for (key, value) in member.entries() {
+    for (key, value) in instance.entries() {
         let shown = state::shown(&key, &value);
         answer.bytes += key.len() + value.len();
         shown_bytes += key.len() + shown.to_string().len();
@@ -114,8 +114,8 @@ fn read(shared: &Shared, question: &AskState) -> StateEntries {
 }
 
 async fn clear(shared: &Arc<Shared>, call: &ClearState) -> Result<usize, String> {
-    let Ok(member) = shared.member(&call.rule) else { return Ok(0) };
-    let entries = beside(shared, move |_| member.forget()).await.map_err(|error| error.message)?;
+    let Ok(instance) = shared.instance(&call.rule) else { return Ok(0) };
+    let entries = beside(shared, move |_| instance.forget()).await.map_err(|error| error.message)?;
     stored(&shared.node).await.map_err(|error| error.message)?;
     Ok(entries)
 }

@@ -1,4 +1,4 @@
-//! Rules with their figures, of this node and of the whole cluster (docs/design/operation.md#cluster-wide-answers).
+//! Rules with their statistics, of this node and of the whole cluster (docs/design/operation.md#cluster-wide-answers).
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Shared,
-    member::Member,
+    instance::RuleInstance,
     rule_queue::RuleQueue,
     view::{millis, queue_of},
 };
 use crate::{
-    commands::{RuleFigures, RuleRow},
+    commands::{RuleRow, RuleStatus},
     destinations::Destination,
     message::Stage,
 };
@@ -31,7 +31,7 @@ impl Call for AskRules {
     type Reply = Vec<RuleRow>;
 
     async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
-        Some(shared.members().iter().map(|member| row(shared, member)).collect())
+        Some(shared.instances().iter().map(|instance| row(shared, instance)).collect())
     }
 }
 
@@ -50,14 +50,14 @@ pub(super) async fn of_cluster(
     let mut all = parts.next().unwrap_or_default();
     for row in parts.flatten() {
         match all.iter_mut().find(|known| known.id == row.id) {
-            Some(known) => absorb(&mut known.figures, row.figures),
+            Some(known) => absorb(&mut known.status, row.status),
             None => all.push(row),
         }
     }
     Ok((all, missing))
 }
 
-fn absorb(all: &mut RuleFigures, other: RuleFigures) {
+fn absorb(all: &mut RuleStatus, other: RuleStatus) {
     // The nodes have copies of one queue, so a sum would count a message twice.
     all.waiting = all.waiting.max(other.waiting);
     all.is_resting |= other.is_resting;
@@ -65,17 +65,17 @@ fn absorb(all: &mut RuleFigures, other: RuleFigures) {
     all.last_failure = all.last_failure.take().or(other.last_failure);
 }
 
-fn row(shared: &Shared, member: &Member) -> RuleRow {
-    let rule = member.rule();
-    let current = Arc::clone(&shared.guards.current.read());
-    let targets = current.ruleset.destinations.get(&*member.id).into_iter().flatten().map(|one| match one {
+fn row(shared: &Shared, instance: &RuleInstance) -> RuleRow {
+    let rule = instance.rule();
+    let current = Arc::clone(&shared.ingress_rules.current.read());
+    let targets = current.ruleset.destinations.get(&*instance.id).into_iter().flatten().map(|one| match one {
         Destination::Topic(topic) => topic.clone(),
         Destination::Queue(queue) => queue_topic(queue),
     });
     let waiting = RuleQueue::of(&rule).and_then(|place| {
         let info = shared.node.find_queue(&place.queue)?.info();
         let group = info.groups.into_iter().find(|group| group.name == place.group)?;
-        Some(group.figures.pending as u64)
+        Some(group.stats.pending as u64)
     });
     RuleRow {
         id: rule.id().to_owned(),
@@ -88,11 +88,11 @@ fn row(shared: &Shared, member: &Member) -> RuleRow {
         on_error: format!("{:?}", rule.options().on_error),
         timeout_ms: millis(rule.limits().timeout),
         targets: targets.collect(),
-        figures: RuleFigures {
+        status: RuleStatus {
             waiting,
-            is_resting: member.breaker.is_on(shared.node.backend().clock().now_ms()),
-            stats: member.stats.view(),
-            last_failure: member.last_failure.lock().clone(),
+            is_resting: instance.breaker.is_on(shared.node.backend().clock().now_ms()),
+            stats: instance.stats.view(),
+            last_failure: instance.last_failure.lock().clone(),
         },
     }
 }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use primer::internal::frontend::{Call, CommandError, Empty, Router, stored, within};
+use primer::internal::frontend::{CommandContext, CommandError, Empty, Router, stored, within};
 use primer_core::topic;
 
 use super::{
@@ -19,9 +19,9 @@ use super::{
     trace::Wanted,
 };
 use crate::commands::{
-    Applied, ApplyScript, Difference, FailedFile, FiguresByRule, FunctionList, GetHistory, GetScript, GetStats,
-    ListFunctions, ListResting, ListRules, Reload, ReloadReport, RemoveScript, Resting, RollbackScript, RolledBack,
-    RuleCalls, RuleHistory, RuleList, ScriptText, TraceRules, TryScript,
+    Applied, ApplyScript, Difference, FailedFile, FunctionList, GetHistory, GetScript, GetStats, ListFunctions,
+    ListResting, ListRules, Reload, ReloadReport, RemoveScript, Resting, RollbackScript, RolledBack, RuleCalls,
+    RuleHistory, RuleList, ScriptText, StatusByRule, TraceRules, TryScript,
 };
 
 /// Maximum number of calls in one trace.
@@ -43,9 +43,9 @@ pub(super) fn router(shared: Weak<Shared>) -> Router<Arc<Shared>> {
         .on(list_resting)
         .on(reload_now)
         .on(stats)
-        .on_call(get_history)
-        .on_call(trace)
-        .on_call(cluster_state::get)
+        .on_with_context(get_history)
+        .on_with_context(trace)
+        .on_with_context(cluster_state::get)
         .on(cluster_state::reset)
 }
 
@@ -100,7 +100,7 @@ async fn get_script(shared: Arc<Shared>, request: GetScript) -> Result<ScriptTex
     let name = directory::name(&request.name)?;
     let read = move |shared: &Arc<Shared>| {
         let active = shared.active.lock();
-        let (current, before) = active.library.standing(&name).ok_or_else(|| unknown(&name))?;
+        let (current, before) = active.library.status(&name).ok_or_else(|| unknown(&name))?;
         let version = request.version.or(current).or(before).ok_or_else(|| unknown(&name))?;
         let text = active.library.text(&name, version);
         let text = text.ok_or_else(|| format!("the script {name:?} has no version {version}, or not any more"))?;
@@ -112,7 +112,7 @@ async fn get_script(shared: Arc<Shared>, request: GetScript) -> Result<ScriptTex
 /// Returns the given version, or by default the version before the active version.
 fn older(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, String), CommandError> {
     let active = shared.active.lock();
-    let (_, before) = active.library.standing(name).ok_or_else(|| unknown(name))?;
+    let (_, before) = active.library.status(name).ok_or_else(|| unknown(name))?;
     let number = version.or(before);
     let number = number.ok_or_else(|| format!("the script {name:?} has no version before the one that acts"))?;
     let text = active.library.text(name, number);
@@ -130,8 +130,8 @@ async fn rollback(shared: Arc<Shared>, request: RollbackScript) -> Result<Rolled
 async fn remove(shared: Arc<Shared>, request: RemoveScript) -> Result<Empty, CommandError> {
     let name = directory::name(&request.name)?;
     let wanted = name.clone();
-    let standing = beside(&shared, move |shared| shared.active.lock().library.standing(&wanted)).await?;
-    if standing.and_then(|(active, _)| active).is_none() {
+    let status = beside(&shared, move |shared| shared.active.lock().library.status(&wanted)).await?;
+    if status.and_then(|(active, _)| active).is_none() {
         return Err(unknown(&name));
     }
     switch(&shared, Candidate { name, request: ScriptRequest::Gone }).await?;
@@ -174,40 +174,44 @@ async fn list_functions(shared: Arc<Shared>, _: ListFunctions) -> Result<Functio
 
 async fn list_resting(shared: Arc<Shared>, _: ListResting) -> Result<Resting, CommandError> {
     let now_ms = shared.node.backend().clock().now_ms();
-    let resting = shared.members().into_iter().filter(|one| one.breaker.is_on(now_ms));
+    let resting = shared.instances().into_iter().filter(|one| one.breaker.is_on(now_ms));
     Ok(Resting { rules: resting.map(|one| one.id.to_string()).collect() })
 }
 
-async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<FiguresByRule, CommandError> {
+async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<StatusByRule, CommandError> {
     let (mut rows, missing) = cluster_stats::of_cluster(&shared, request.node.as_deref()).await?;
     if let Some(rule) = &request.rule {
         rows.retain(|row| row.id == *rule);
         if rows.is_empty() {
-            shared.member(rule)?; // names the rules that there are
+            shared.instance(rule)?; // names the rules that there are
             return Err(CommandError::not_found(format!("that node has no rule {rule:?}")));
         }
     }
-    Ok(FiguresByRule { rules: rows.into_iter().map(|row| (row.id, row.figures)).collect(), missing })
+    Ok(StatusByRule { rules: rows.into_iter().map(|row| (row.id, row.status)).collect(), missing })
 }
 
 /// Returns the last messages of a rule, as many as fit into the answer.
-async fn get_history(shared: Arc<Shared>, request: GetHistory, call: Call) -> Result<RuleHistory, CommandError> {
+async fn get_history(
+    shared: Arc<Shared>,
+    request: GetHistory,
+    context: CommandContext,
+) -> Result<RuleHistory, CommandError> {
     let last = within("last", request.last, 100, 1..=history::MESSAGES_MAX)?;
-    shared.member(&request.rule)?; // names the rules that there are
+    shared.instance(&request.rule)?; // names the rules that there are
     let all = cluster_history::of_cluster(&shared, &request.rule, last).await;
-    Ok(RuleHistory { messages: cluster_history::newest_within(&all, call.room.saturating_sub(SPARE)) })
+    Ok(RuleHistory { messages: cluster_history::newest_within(&all, context.room.saturating_sub(SPARE)) })
 }
 
-async fn trace(shared: Arc<Shared>, request: TraceRules, call: Call) -> Result<RuleCalls, CommandError> {
+async fn trace(shared: Arc<Shared>, request: TraceRules, context: CommandContext) -> Result<RuleCalls, CommandError> {
     let calls_max = within("calls", request.calls, 10, 1..=CALLS_MAX)?;
     let seconds = within("seconds", request.seconds, 30, 1..=SECONDS_MAX)?;
     if let Some(rule) = &request.rule {
-        shared.member(rule)?;
+        shared.instance(rule)?;
     }
     if let Some(filter) = &request.topic {
         topic::check_filter(filter).map_err(|error| format!("`topic` is to be a topic filter: {filter:?} {error}"))?;
     }
-    let bytes_max = call.room.saturating_sub(SPARE);
+    let bytes_max = context.room.saturating_sub(SPARE);
     let wanted = Wanted { rule: request.rule, topic: request.topic, calls_max, bytes_max };
     cluster_trace::watch(&shared, wanted, Duration::from_secs(seconds)).await
 }

@@ -62,10 +62,10 @@ impl Trial {
     /// Fetches the last messages of the script's rules from all nodes.
     pub(super) async fn gather(&mut self, shared: &Shared) {
         let end = Instant::now() + PATIENCE;
-        for member in shared.members() {
-            if self.typed.is_none() && member.rule().file() == self.name && Instant::now() < end {
-                let messages = cluster_history::of_cluster(shared, &member.id, self.last).await;
-                self.histories.insert(member.id.to_string(), messages);
+        for instance in shared.instances() {
+            if self.typed.is_none() && instance.rule().file() == self.name && Instant::now() < end {
+                let messages = cluster_history::of_cluster(shared, &instance.id, self.last).await;
+                self.histories.insert(instance.id.to_string(), messages);
             }
         }
     }
@@ -94,9 +94,9 @@ impl Trial {
             return own.clone();
         }
         let sources = shared
-            .members()
+            .instances()
             .into_iter()
-            .map(|member| member.history.lock().last(self.last))
+            .map(|instance| instance.history.lock().last(self.last))
             .chain(self.histories.values().cloned())
             .chain([self.spare.clone()]);
         sources

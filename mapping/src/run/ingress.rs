@@ -9,11 +9,11 @@ use std::sync::{
 use parking_lot::RwLock;
 use primer::internal::{
     frontend::{Admission, Arriving, Clock, Ingress, Undo},
-    journal::Draft,
+    storage::Draft,
 };
 use primer_core::commit::Refused;
 
-use super::{convert, member::Member, stats::Stats, trace::Tracers};
+use super::{convert, instance::RuleInstance, stats::Stats, trace::Tracers};
 use crate::{
     executor::CallOptions,
     failure::FailureReason,
@@ -25,22 +25,22 @@ use crate::{
     state::{RuleState, StateChange},
 };
 
-/// Active rules and their members, in the same order.
+/// Active rules and their instances, in the same order.
 #[derive(Debug, Default)]
-pub(crate) struct Guards {
+pub(crate) struct IngressRules {
     pub(crate) ruleset: Arc<Ruleset>,
-    pub(crate) members: Vec<Arc<Member>>,
+    pub(crate) instances: Vec<Arc<RuleInstance>>,
 }
 
 /// Current rules, shared with the ingress hook.
 #[derive(Debug, Default)]
-pub(crate) struct Guarding {
-    pub(crate) current: RwLock<Arc<Guards>>,
+pub(crate) struct SharedIngressRules {
+    pub(crate) current: RwLock<Arc<IngressRules>>,
     /// True if any active rule has stage `ingress`.
     pub(crate) is_any: AtomicBool,
 }
 
-impl Guarding {
+impl SharedIngressRules {
     /// Removes all rules.
     pub(crate) fn clear(&self) {
         self.is_any.store(false, Ordering::Release);
@@ -50,9 +50,9 @@ impl Guarding {
 
 /// Ingress hook of the node.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct IngressHook {
     pub(crate) clock: Clock,
-    pub(crate) guards: Arc<Guarding>,
+    pub(crate) ingress_rules: Arc<SharedIngressRules>,
     pub(crate) tracers: Arc<Tracers>,
     /// Number of publishes that rules have got, which stands in for the position in a queue.
     pub(crate) admitted: AtomicU64,
@@ -65,7 +65,7 @@ struct Passing {
     outputs: Vec<Output>,
     draft: Draft,
     /// State changes of the rules so far, for reverting them if a later rule refuses the publish.
-    done: Vec<(Arc<Member>, Vec<StateChange>)>,
+    done: Vec<(Arc<RuleInstance>, Vec<StateChange>)>,
 }
 
 enum Step {
@@ -77,27 +77,28 @@ enum Step {
 /// Reason code of a publish refused because a rule failed: implementation specific error.
 const FAILED: u8 = 0x83;
 
-impl Ingress for Gate {
+impl Ingress for IngressHook {
     fn matches(&self, topic: &str) -> bool {
-        self.guards.is_any.load(Ordering::Acquire) && self.guards.current.read().ruleset.guards(topic)
+        self.ingress_rules.is_any.load(Ordering::Acquire)
+            && self.ingress_rules.current.read().ruleset.has_ingress_rule(topic)
     }
 
     fn rules(&self, topic: &str) -> Vec<String> {
-        self.members(topic).iter().map(|member| member.id.to_string()).collect()
+        self.instances(topic).iter().map(|instance| instance.id.to_string()).collect()
     }
 
     fn dry_run(&self, topic: &str) -> Vec<(bool, String)> {
-        let sentence = |member: &Arc<Member>| {
-            let (passes, what) = self.try_last(member, topic);
-            let rule = member.rule();
-            (passes, format!("the rule {} ({}, line {}) {what}", member.id, rule.file(), rule.line()))
+        let sentence = |instance: &Arc<RuleInstance>| {
+            let (passes, what) = self.try_last(instance, topic);
+            let rule = instance.rule();
+            (passes, format!("the rule {} ({}, line {}) {what}", instance.id, rule.file(), rule.line()))
         };
-        self.members(topic).iter().map(sentence).collect()
+        self.instances(topic).iter().map(sentence).collect()
     }
 
     fn admit(&self, arriving: &Arriving<'_>) -> Admission {
-        let guards = Arc::clone(&self.guards.current.read());
-        let indexes = guards.ruleset.ingress_indexes(arriving.topic);
+        let ingress_rules = Arc::clone(&self.ingress_rules.current.read());
+        let indexes = ingress_rules.ruleset.ingress_indexes(arriving.topic);
         if indexes.is_empty() {
             return Admission::Pass;
         }
@@ -110,8 +111,8 @@ impl Ingress for Gate {
             done: Vec::new(),
         };
         let mut goes_on = true;
-        for member in indexes.into_iter().filter_map(|index| guards.members.get(index)) {
-            match self.step(member, &mut passing) {
+        for instance in indexes.into_iter().filter_map(|index| ingress_rules.instances.get(index)) {
+            match self.step(instance, &mut passing) {
                 Step::On => {}
                 Step::End => {
                     goes_on = false;
@@ -119,15 +120,15 @@ impl Ingress for Gate {
                 }
                 Step::Refused(code) => {
                     // A refused publish has no effects.
-                    for (member, changes) in passing.done.iter().rev() {
-                        member.state.lock().revert(changes);
+                    for (instance, changes) in passing.done.iter().rev() {
+                        instance.state.lock().revert(changes);
                     }
                     return Admission::Refused(Refused::ByRule(code));
                 }
             }
         }
-        for (member, changes) in &passing.done {
-            member.note(&mut passing.draft, changes);
+        for (instance, changes) in &passing.done {
+            instance.note(&mut passing.draft, changes);
         }
         let done = passing.done;
         if goes_on && !passing.is_changed && passing.outputs.is_empty() && done.is_empty() {
@@ -136,7 +137,7 @@ impl Ingress for Gate {
         let undo = if done.is_empty() {
             Undo::default()
         } else {
-            Undo::new(move || done.iter().rev().for_each(|(member, changes)| member.unnote(changes)))
+            Undo::new(move || done.iter().rev().for_each(|(instance, changes)| instance.unnote(changes)))
         };
         Admission::Changed {
             message: goes_on.then(|| convert::message(&passing.message)),
@@ -147,29 +148,32 @@ impl Ingress for Gate {
     }
 }
 
-impl Gate {
-    fn members(&self, topic: &str) -> Vec<Arc<Member>> {
-        let guards = self.guards.current.read();
-        guards
+impl IngressHook {
+    fn instances(&self, topic: &str) -> Vec<Arc<RuleInstance>> {
+        let ingress_rules = self.ingress_rules.current.read();
+        ingress_rules
             .ruleset
             .ingress_indexes(topic)
             .into_iter()
-            .filter_map(|index| guards.members.get(index).cloned())
+            .filter_map(|index| ingress_rules.instances.get(index).cloned())
             .collect()
     }
 
-    fn try_last(&self, member: &Member, topic: &str) -> (bool, String) {
-        let rule = member.rule();
+    fn try_last(&self, instance: &RuleInstance, topic: &str) -> (bool, String) {
+        let rule = instance.rule();
         let now_ms = self.clock.now_ms();
-        let Some(message) = member.history.lock().last_of(topic) else {
+        let Some(message) = instance.history.lock().last_of(topic) else {
             return (true, "has seen no such message lately".to_owned());
         };
-        if member.breaker.is_on_for(&message.content().origin, now_ms) {
+        if instance.breaker.is_on_for(&message.content().origin, now_ms) {
             return (false, "rests for the last publisher, because it keeps running into its limits".to_owned());
         }
-        let how =
-            CallOptions { now_unix_ms: self.clock.unix_ms(), running_ms: member.running_ms(now_ms), is_traced: false };
-        let mut state = member.state.lock().clone();
+        let how = CallOptions {
+            now_unix_ms: self.clock.unix_ms(),
+            running_ms: instance.running_ms(now_ms),
+            is_traced: false,
+        };
+        let mut state = instance.state.lock().clone();
         let called = rule.call(&message, &mut state, how);
         match (called.result, &*called.message.content().topic) {
             (Err(failure), _) => (
@@ -183,9 +187,9 @@ impl Gate {
         }
     }
 
-    fn step(&self, member: &Arc<Member>, passing: &mut Passing) -> Step {
-        let rule = member.rule();
-        let stats = &member.stats;
+    fn step(&self, instance: &Arc<RuleInstance>, passing: &mut Passing) -> Step {
+        let rule = instance.rule();
+        let stats = &instance.stats;
         let unix_ms = self.clock.unix_ms();
         let now_ms = self.clock.now_ms();
         let failed = |is_at_limit| match on_error(&rule, is_at_limit) {
@@ -202,15 +206,15 @@ impl Gate {
                 Step::On
             }
         };
-        if member.breaker.is_on_for(&passing.message.content().origin, now_ms) {
+        if instance.breaker.is_on_for(&passing.message.content().origin, now_ms) {
             Stats::add(&stats.rested, 1);
             return failed(true);
         }
         let called = if rule.uses_state() {
-            member.call(&rule, &passing.message, &mut member.state.lock(), unix_ms, now_ms, &self.tracers)
+            instance.call(&rule, &passing.message, &mut instance.state.lock(), unix_ms, now_ms, &self.tracers)
         } else {
             // Without state, publishers on different threads share no lock.
-            member.call(&rule, &passing.message, &mut RuleState::new(0, 0), unix_ms, now_ms, &self.tracers)
+            instance.call(&rule, &passing.message, &mut RuleState::new(0, 0), unix_ms, now_ms, &self.tracers)
         };
         let verdict = match called.result {
             Ok(verdict) => verdict,
@@ -219,14 +223,14 @@ impl Gate {
         stats.said(&verdict);
         if let Verdict::Refuse(code, why) = verdict {
             let topic = &*passing.message.content().topic;
-            tracing::debug!(rule = &*member.id, topic, why, "a rule refuses a publish");
-            member.state.lock().revert(&called.changes);
+            tracing::debug!(rule = &*instance.id, topic, why, "a rule refuses a publish");
+            instance.state.lock().revert(&called.changes);
             return Step::Refused(code);
         }
         Stats::add(&stats.outputs, called.outputs.len() as u64);
         passing.outputs.extend(called.outputs);
         if !called.changes.is_empty() {
-            passing.done.push((Arc::clone(member), called.changes));
+            passing.done.push((Arc::clone(instance), called.changes));
         }
         if !called.message.is_same(&passing.message) {
             passing.message = called.message;

@@ -40,7 +40,7 @@ pub(crate) struct Version {
 
 /// Stored data of a script besides its versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Standing {
+struct ScriptStatus {
     active: Option<u32>,
     file: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -50,7 +50,7 @@ struct Standing {
 #[derive(Debug, Default)]
 struct Script {
     versions: Vec<Version>,
-    standing: Standing,
+    status: ScriptStatus,
 }
 
 /// Scripts of a node, stored in a table.
@@ -70,8 +70,8 @@ impl Library {
             }
         }
         for (name, script) in &mut scripts {
-            let standing = table.get(&standing_key(name)).and_then(|value| serde_json::from_slice(&value).ok());
-            script.standing = standing.unwrap_or_default();
+            let status = table.get(&status_key(name)).and_then(|value| serde_json::from_slice(&value).ok());
+            script.status = status.unwrap_or_default();
         }
         Self { table, scripts }
     }
@@ -79,7 +79,7 @@ impl Library {
     /// Returns the active scripts with their texts.
     pub(crate) fn active(&self) -> BTreeMap<String, String> {
         let active = self.scripts.iter().filter_map(|(name, script)| {
-            let version = script.version(script.standing.active?)?;
+            let version = script.version(script.status.active?)?;
             Some((name.clone(), version.text.clone()))
         });
         active.collect()
@@ -88,22 +88,22 @@ impl Library {
     /// Returns the text of the active version of a script.
     pub(crate) fn active_text(&self, name: &str) -> Option<&str> {
         let script = self.scripts.get(name)?;
-        script.version(script.standing.active?).map(|version| version.text.as_str())
+        script.version(script.status.active?).map(|version| version.text.as_str())
     }
 
     /// Returns true if the text of a file has changed since it was last read.
     pub(crate) fn is_new(&self, name: &str, text: &str) -> bool {
-        self.scripts.get(name).is_none_or(|script| script.standing.file != Some(fnv(text.as_bytes())))
+        self.scripts.get(name).is_none_or(|script| script.status.file != Some(fnv(text.as_bytes())))
     }
 
     /// Returns the error in the last text of a script. Because of the error, an older version is active, or none.
     pub(crate) fn error(&self, name: &str) -> Option<&str> {
-        self.scripts.get(name)?.standing.error.as_deref()
+        self.scripts.get(name)?.status.error.as_deref()
     }
 
     /// Returns the names of scripts read from files.
     pub(crate) fn files(&self) -> Vec<String> {
-        let of_files = self.scripts.iter().filter(|(_, script)| script.standing.file.is_some());
+        let of_files = self.scripts.iter().filter(|(_, script)| script.status.file.is_some());
         of_files.map(|(name, _)| name.clone()).collect()
     }
 
@@ -113,9 +113,9 @@ impl Library {
     }
 
     /// Returns the number of the active version, and the number of the version before.
-    pub(crate) fn standing(&self, name: &str) -> Option<(Option<u32>, Option<u32>)> {
+    pub(crate) fn status(&self, name: &str) -> Option<(Option<u32>, Option<u32>)> {
         let script = self.scripts.get(name)?;
-        let active = script.standing.active;
+        let active = script.status.active;
         let before = script.versions.iter().rev().map(|version| version.number);
         let before = before.filter(|number| active.is_none_or(|active| *number < active)).max();
         Some((active, before))
@@ -128,10 +128,10 @@ impl Library {
         let last = script.versions.last();
         let known = last.filter(|last| last.text == text).map(|last| last.number);
         let number = known.unwrap_or_else(|| last.map_or(1, |last| last.number + 1));
-        script.standing.active = Some(number);
-        script.standing.error = None;
+        script.status.active = Some(number);
+        script.status.error = None;
         if from == From::File {
-            script.standing.file = Some(fnv(text.as_bytes()));
+            script.status.file = Some(fnv(text.as_bytes()));
         }
         if known.is_none() {
             script.versions.push(Version { number, text: text.to_owned(), unix_ms, from });
@@ -154,8 +154,8 @@ impl Library {
     /// Activates an existing version, or none.
     pub(crate) fn activate(&mut self, name: &str, number: Option<u32>) -> Result<(), TableError> {
         if let Some(script) = self.scripts.get_mut(name) {
-            script.standing.active = number;
-            script.standing.error = None;
+            script.status.active = number;
+            script.status.error = None;
         }
         self.keep(name)
     }
@@ -163,20 +163,20 @@ impl Library {
     /// Records a text that could not be loaded. A file is not tried again until it has changed or a
     /// reload is requested.
     pub(crate) fn fail(&mut self, name: &str, text: &str, from: From, error: &str) -> Result<(), TableError> {
-        let standing = &mut self.scripts.entry(name.to_owned()).or_default().standing;
+        let status = &mut self.scripts.entry(name.to_owned()).or_default().status;
         if from == From::File {
-            standing.file = Some(fnv(text.as_bytes()));
+            status.file = Some(fnv(text.as_bytes()));
         }
-        standing.error = Some(error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned());
+        status.error = Some(error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned());
         self.keep(name)
     }
 
     /// Records that a file is gone. The script is no longer active, unless another text has been applied since.
     pub(crate) fn unseen(&mut self, name: &str) -> Result<(), TableError> {
         if let Some(script) = self.scripts.get_mut(name) {
-            let active = script.standing.active.and_then(|number| script.version(number));
+            let active = script.status.active.and_then(|number| script.version(number));
             let stays = active.filter(|version| version.from == From::Applied).map(|version| version.number);
-            script.standing = Standing { active: stays, ..Standing::default() };
+            script.status = ScriptStatus { active: stays, ..ScriptStatus::default() };
         }
         self.keep(name)
     }
@@ -184,7 +184,7 @@ impl Library {
     /// Returns true if a script ends together with its file.
     pub(crate) fn ends_with_its_file(&self, name: &str) -> bool {
         self.scripts.get(name).is_some_and(|script| {
-            let active = script.standing.active.and_then(|number| script.version(number));
+            let active = script.status.active.and_then(|number| script.version(number));
             active.is_some_and(|version| version.from == From::File)
         })
     }
@@ -196,7 +196,7 @@ impl Library {
                 Ok(_) => return Ok(()), // the confirmation is awaited elsewhere
                 Err(full @ TableError::Full { .. }) => {
                     let old = self.scripts.iter().flat_map(|(name, script)| {
-                        let idle = move |version: &&Version| Some(version.number) != script.standing.active;
+                        let idle = move |version: &&Version| Some(version.number) != script.status.active;
                         script.versions.iter().filter(idle).map(move |version| (version.unix_ms, name, version.number))
                     });
                     let Some((_, name, number)) = old.min() else { return Err(full) };
@@ -213,8 +213,8 @@ impl Library {
 
     fn keep(&self, name: &str) -> Result<(), TableError> {
         let Some(script) = self.scripts.get(name) else { return Ok(()) };
-        let value = serde_json::to_vec(&script.standing).unwrap_or_default();
-        self.table.set(&standing_key(name), Some(&value)).map(drop)
+        let value = serde_json::to_vec(&script.status).unwrap_or_default();
+        self.table.set(&status_key(name), Some(&value)).map(drop)
     }
 
     /// Returns all scripts with their versions.
@@ -227,9 +227,9 @@ impl Library {
         };
         let all = self.scripts.iter().map(|(name, script)| commands::Script {
             name: name.clone(),
-            active: script.standing.active,
+            active: script.status.active,
             versions: script.versions.iter().map(version).collect(),
-            error: script.standing.error.clone(),
+            error: script.status.error.clone(),
         });
         all.collect()
     }
@@ -245,7 +245,7 @@ fn version_key(name: &str, number: u32) -> String {
     format!("v/{name}/{number:08}")
 }
 
-fn standing_key(name: &str) -> String {
+fn status_key(name: &str) -> String {
     format!("a/{name}")
 }
 

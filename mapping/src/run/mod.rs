@@ -18,9 +18,9 @@ mod diff;
 mod directory;
 mod history;
 mod ingress;
+mod instance;
 mod library;
 mod log_source;
-mod member;
 mod queued;
 mod reload;
 mod rule_queue;
@@ -43,9 +43,9 @@ use tokio::runtime::Handle;
 use self::{
     active::Active,
     directory::Folder,
-    ingress::{Gate, Guarding},
+    ingress::{IngressHook, SharedIngressRules},
+    instance::RuleInstance,
     library::Library,
-    member::Member,
     trace::Tracers,
 };
 pub use self::{reload::Reloaded, stats::RuleStats};
@@ -97,23 +97,23 @@ pub(crate) struct Shared {
     /// Errors in table files, by file.
     table_errors: Mutex<BTreeMap<String, String>>,
     pub(crate) tracers: Arc<Tracers>,
-    guards: Arc<Guarding>,
+    ingress_rules: Arc<SharedIngressRules>,
     active: Mutex<Active>,
     folder: Mutex<Option<Folder>>,
     runtime: Handle,
 }
 
 impl Shared {
-    /// Returns the members of all active rules.
-    fn members(&self) -> Vec<Arc<Member>> {
-        self.guards.current.read().members.clone()
+    /// Returns the instances of all active rules.
+    fn instances(&self) -> Vec<Arc<RuleInstance>> {
+        self.ingress_rules.current.read().instances.clone()
     }
 
-    fn member(&self, id: &str) -> Result<Arc<Member>, CommandError> {
-        let members = self.members();
-        let found = members.iter().find(|member| *member.id == *id).cloned();
+    fn instance(&self, id: &str) -> Result<Arc<RuleInstance>, CommandError> {
+        let instances = self.instances();
+        let found = instances.iter().find(|instance| *instance.id == *id).cloned();
         found.ok_or_else(|| {
-            let known: Vec<&str> = members.iter().map(|member| &*member.id).take(20).collect();
+            let known: Vec<&str> = instances.iter().map(|instance| &*instance.id).take(20).collect();
             let known =
                 if known.is_empty() { "there are none".to_owned() } else { format!("there are {}", known.join(", ")) };
             CommandError::not_found(format!("there is no rule {id:?}: {known}"))
@@ -136,7 +136,7 @@ impl Mapping {
             Some(directory) => Arc::new(Lookups::in_directory(directory.clone())),
             None => Arc::clone(host.tables()),
         };
-        let guards = Arc::new(Guarding::default());
+        let ingress_rules = Arc::new(SharedIngressRules::default());
         let tracers = Arc::new(Tracers::default());
         let library = Library::open(node.table(SCRIPTS));
         let shared = Arc::new(Shared {
@@ -145,7 +145,7 @@ impl Mapping {
             lookups,
             table_errors: Mutex::default(),
             tracers: Arc::clone(&tracers),
-            guards: Arc::clone(&guards),
+            ingress_rules: Arc::clone(&ingress_rules),
             active: Mutex::new(Active::new(library)),
             folder: Mutex::new(directory.map(Folder::new)),
             runtime: Handle::current(),
@@ -153,8 +153,8 @@ impl Mapping {
         reload::tables(&shared);
         shared.active.lock().begin(&shared);
         reload::tell(&reload::now(&shared, true));
-        let gate = Gate { clock: node.backend().clock(), guards, tracers, admitted: 0.into() };
-        node.backend().set_ingress(Arc::new(gate));
+        let hook = IngressHook { clock: node.backend().clock(), ingress_rules, tracers, admitted: 0.into() };
+        node.backend().set_ingress(Arc::new(hook));
         node.backend().set_commands(COMMANDS, Arc::new(commands::router(Arc::downgrade(&shared))));
         cluster_stats::serve(&shared);
         cluster_history::serve(&shared);
@@ -202,7 +202,7 @@ impl Drop for Mapping {
         self.watch.abort();
         self.follower.abort();
         drop(self.shared.active.lock().stop());
-        self.shared.guards.clear();
+        self.shared.ingress_rules.clear();
     }
 }
 

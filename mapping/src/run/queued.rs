@@ -10,7 +10,7 @@ use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError
 use primer_core::commit::Refused;
 use tokio::{sync::watch, time::Instant};
 
-use super::{Shared, convert, member::Member, silence::Watch, stats::Stats};
+use super::{Shared, convert, instance::RuleInstance, silence::Watch, stats::Stats};
 use crate::{
     executor::CallResult, failure::Failure, options::OnError, output::Verdict, rule::Rule, state::StateChange,
 };
@@ -31,44 +31,44 @@ pub(crate) const AGAIN: Duration = Duration::from_millis(500);
 /// Runs a rule until its queue is deleted or the rule is stopped.
 pub(crate) async fn run(
     shared: Arc<Shared>,
-    member: Arc<Member>,
+    instance: Arc<RuleInstance>,
     mut consumer: Consumer,
     mut stop: watch::Receiver<bool>,
 ) {
     // The task of a rule that was removed and restored may still have a batch. If that one committed after a batch of
     // this task, the stored state would go back.
-    let _running = member.running.lock().await;
+    let _running = instance.running.lock().await;
     // Messages taken but not yet processed, in order. They are not returned to the queue, because a rule with
     // `at_most_once` would lose them.
     let mut backlog: Vec<Delivery> = Vec::new();
     let mut watch = Watch::new();
     // Opening the table shares it with the other nodes.
-    let _ = shared.node.shared_table(member.table.name());
+    let _ = shared.node.shared_table(instance.table.name());
     let mut is_pipelined = false;
     loop {
         // Only a message that comes again later can be overtaken.
-        if is_pipelined == member.rule().may_retry {
+        if is_pipelined == instance.rule().may_retry {
             is_pipelined = !is_pipelined;
             consumer.set_pipelined(is_pipelined);
         }
-        watch.look(&shared, &member, &consumer).await;
+        watch.look(&shared, &instance, &consumer).await;
         if backlog.is_empty() {
             backlog = tokio::select! {
                 biased;
                 _ = stop.wait_for(|is_stopped| *is_stopped) => break,
                 batch = consumer.next_batch(BATCH_MAX) => batch,
-                () = watch.is_due(&shared, &member) => continue,
+                () = watch.is_due(&shared, &instance) => continue,
             };
             if backlog.is_empty() {
                 break;
             }
         }
-        member.refresh(&shared.node);
+        instance.refresh(&shared.node);
         let before = backlog.len();
-        let pause = step(&shared, &member, &mut backlog).await;
-        watch.heard(&member, before - backlog.len().min(before));
+        let pause = step(&shared, &instance, &mut backlog).await;
+        watch.heard(&instance, before - backlog.len().min(before));
         let is_stopped = *stop.borrow() || shared.node.backend().is_stopping();
-        if is_stopped && (!member.has_each_once() || backlog.len() == before) {
+        if is_stopped && (!instance.has_each_once() || backlog.len() == before) {
             break; // the backlog is processed as far as possible with `at_most_once`, otherwise delivered again
         }
         if let Some(pause) = pause.filter(|_| !is_stopped) {
@@ -79,7 +79,7 @@ pub(crate) async fn run(
             }
         }
     }
-    if member.has_each_once() {
+    if instance.has_each_once() {
         shared.node.drops().add(Reason::Abandoned, backlog.len() as u64);
     }
     give_back(backlog);
@@ -95,17 +95,17 @@ struct Worked {
 
 /// Processes the backlog for one time slice and commits the results. Messages left over stay in the backlog. Returns
 /// the pause before the next step.
-async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Delivery>) -> Option<Duration> {
+async fn step(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, backlog: &mut Vec<Delivery>) -> Option<Duration> {
     let its_shared = Arc::clone(shared);
-    let its_member = Arc::clone(member);
+    let its_member = Arc::clone(instance);
     let batch = std::mem::take(backlog);
     let worked = primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
     let Ok(Worked { rule, done, left, took }) = worked else {
-        tracing::error!(rule = &*member.id, "a batch ended in a panic: its messages come again");
+        tracing::error!(rule = &*instance.id, "a batch ended in a panic: its messages come again");
         return Some(AGAIN);
     };
     *backlog = left;
-    let mut pause = member.breaker.after(took);
+    let mut pause = instance.breaker.after(took);
     // State that survives a crash must not lose the outputs that belong to it.
     let is_unpromised =
         |(delivery, called): &(Delivery, CallResult)| delivery.is_unpromised() && called.changes.is_empty();
@@ -119,7 +119,7 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
     let mut rest = done.into_iter();
     while let Some((delivery, mut called)) = rest.next() {
         let made = std::mem::take(&mut called.changes);
-        match end_call(&mut transaction, member, &rule, delivery, &called) {
+        match end_call(&mut transaction, instance, &rule, delivery, &called) {
             Ok(CallEnd::Done) => {
                 outputs += called.outputs.len();
                 changes.extend(made);
@@ -129,12 +129,12 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
                 // The calls behind this one have seen its state changes, so they are repeated as well.
                 let mut undone = made;
                 let mut behind = Vec::new();
-                behind.extend(refused(member, &rule, &mut transaction, delivery, &error));
+                behind.extend(refused(instance, &rule, &mut transaction, delivery, &error));
                 for (delivery, mut called) in rest.by_ref() {
                     undone.append(&mut called.changes);
                     behind.push(delivery);
                 }
-                member.state.lock().revert(&undone);
+                instance.state.lock().revert(&undone);
                 behind.append(backlog);
                 *backlog = behind;
                 pause = Some(pause.unwrap_or_default().max(AGAIN));
@@ -142,16 +142,20 @@ async fn step(shared: &Arc<Shared>, member: &Arc<Member>, backlog: &mut Vec<Deli
         }
     }
     for StateChange { key, after, .. } in &changes {
-        if let Err(error) = transaction.set(&member.table, key, after.clone()) {
-            tracing::error!(rule = &*member.id, key, %error, "an entry of the rule's state is not kept");
+        if let Err(error) = transaction.set(&instance.table, key, after.clone()) {
+            tracing::error!(rule = &*instance.id, key, %error, "an entry of the rule's state is not kept");
         }
     }
     match transaction.commit_lazily().await {
-        Ok(()) => Stats::add(&member.stats.outputs, outputs as u64),
+        Ok(()) => Stats::add(&instance.stats.outputs, outputs as u64),
         Err(failed) => {
-            Stats::add(&member.stats.commits_failed, 1);
-            member.state.lock().revert(&changes);
-            tracing::warn!(rule = &*member.id, messages = failed.deliveries.len(), "{failed}: its messages come again");
+            Stats::add(&instance.stats.commits_failed, 1);
+            instance.state.lock().revert(&changes);
+            tracing::warn!(
+                rule = &*instance.id,
+                messages = failed.deliveries.len(),
+                "{failed}: its messages come again"
+            );
             let mut again = failed.deliveries;
             again.append(backlog);
             *backlog = again;
@@ -174,17 +178,17 @@ fn give_back(left: Vec<Delivery>) {
 }
 
 /// Calls the script with the messages of a batch until the time slice is over or the outputs are too large.
-fn work(shared: &Shared, member: &Member, batch: Vec<Delivery>) -> Worked {
+fn work(shared: &Shared, instance: &RuleInstance, batch: Vec<Delivery>) -> Worked {
     let begun = Instant::now();
-    let rule = member.rule();
-    let mut state = member.state.lock();
+    let rule = instance.rule();
+    let mut state = instance.state.lock();
     let mut done = Vec::with_capacity(batch.len());
     let mut made_bytes = 0;
     let mut rest = batch.into_iter();
     for delivery in rest.by_ref() {
         let clock = shared.node.backend().clock();
         let message = convert::as_record(rule.source(), convert::of_delivery(&delivery, clock.now_ms()));
-        let mut called = member.call(&rule, &message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
+        let mut called = instance.call(&rule, &message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
         if matches!(called.result, Ok(Verdict::Retry(_))) {
             state.revert(&std::mem::take(&mut called.changes)); // a call that ends with `retry` has no effects
         }
@@ -206,15 +210,15 @@ enum CallEnd {
 #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
 fn end_call(
     transaction: &mut Transaction,
-    member: &Member,
+    instance: &RuleInstance,
     rule: &Rule,
     delivery: Delivery,
     called: &CallResult,
 ) -> Result<CallEnd, (Delivery, PublishError)> {
-    let stats = &member.stats;
+    let stats = &instance.stats;
     let verdict = match &called.result {
         Ok(verdict) => verdict,
-        Err(failure) => return failed(transaction, member, rule, delivery, failure),
+        Err(failure) => return failed(transaction, instance, rule, delivery, failure),
     };
     if let Verdict::Retry(delay) = verdict {
         if rule.has_each_once() {
@@ -239,13 +243,13 @@ fn end_call(
 #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
 fn failed(
     transaction: &mut Transaction,
-    member: &Member,
+    instance: &RuleInstance,
     rule: &Rule,
     delivery: Delivery,
     failure: &Failure,
 ) -> Result<CallEnd, (Delivery, PublishError)> {
     let options = rule.options();
-    let stats = &member.stats;
+    let stats = &instance.stats;
     match options.on_error {
         OnError::Pass => {
             Stats::add(&stats.passed, 1);
@@ -266,24 +270,24 @@ fn failed(
 /// Handles a message whose outputs were refused by a queue. If the queue may have room later, the message is returned
 /// and waits with the messages behind it. Otherwise the message goes to the dead letters.
 fn refused(
-    member: &Member,
+    instance: &RuleInstance,
     rule: &Rule,
     transaction: &mut Transaction,
     delivery: Delivery,
     error: &PublishError,
 ) -> Option<Delivery> {
-    Stats::add(&member.stats.outputs_refused, 1);
+    Stats::add(&instance.stats.outputs_refused, 1);
     let failure = format!("{}: {error}", rule.file());
-    let is_news = member.last_failure.lock().replace(failure.clone()).as_ref() != Some(&failure);
+    let is_news = instance.last_failure.lock().replace(failure.clone()).as_ref() != Some(&failure);
     if is_news && matches!(error, PublishError::Refused { why: Refused::NoSuchLog, .. }) {
-        tracing::warn!(rule = &*member.id, "the rule waits: {failure}");
+        tracing::warn!(rule = &*instance.id, "the rule waits: {failure}");
     }
     if matches!(error, PublishError::Refused { why, .. } if *why != Refused::RecordTooLarge) {
         return Some(delivery);
     }
     match transaction.dead_letter(delivery, &error.to_string()) {
         Ok(()) => {
-            Stats::add(&member.stats.dead, 1);
+            Stats::add(&instance.stats.dead, 1);
             None
         }
         Err((delivery, _)) => Some(delivery),

@@ -94,7 +94,7 @@ impl RuleQueue {
     /// Returns the number of unfinished messages of the rule, without delayed messages.
     pub(crate) fn deliverable(&self, node: &Node) -> usize {
         let group = node.find_queue(&self.queue).and_then(|queue| queue.group(&self.group).ok()?.info());
-        group.map_or(0, |group| group.figures.pending.saturating_sub(group.figures.waiting))
+        group.map_or(0, |group| group.stats.pending.saturating_sub(group.stats.waiting))
     }
 
     /// Creates the queue and the group if they are missing, and starts to consume.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{
     Shared, convert,
-    member::Member,
+    instance::RuleInstance,
     queued::{AGAIN, BATCH_MAX, SLICE},
     rule_queue::RuleQueue,
     stats::Stats,
@@ -50,10 +50,10 @@ impl Watch {
 
     /// Waits until the next check is due. Returns earlier if the rule has changed, because its silence
     /// may now be shorter.
-    pub(crate) async fn is_due(&mut self, shared: &Shared, member: &Member) {
+    pub(crate) async fn is_due(&mut self, shared: &Shared, instance: &RuleInstance) {
         let soon = Instant::now() + COUNT_AGAIN;
         // Another node may run the rule for a while, hear topics, and die.
-        let may_move = shared.node.cluster().is_some() && member.rule().silence().is_some();
+        let may_move = shared.node.cluster().is_some() && instance.rule().silence().is_some();
         let look_at = match self.first {
             Some(_) => soon,
             None if may_move => self.look_at.min(soon),
@@ -62,14 +62,14 @@ impl Watch {
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(look_at) => {}
-            () = member.changed.notified() => self.look_at = Instant::now(),
+            () = instance.changed.notified() => self.look_at = Instant::now(),
         }
         self.first = None;
     }
 
     /// Schedules the next check after messages were processed, because their topics may be due first.
-    pub(crate) fn heard(&mut self, member: &Member, messages: usize) {
-        if let Some(silence) = member.rule().silence() {
+    pub(crate) fn heard(&mut self, instance: &RuleInstance, messages: usize) {
+        if let Some(silence) = instance.rule().silence() {
             self.look_at = self.look_at.min(Instant::now() + silence.after);
         }
         if let Some((left, _)) = &mut self.first {
@@ -78,11 +78,11 @@ impl Watch {
     }
 
     /// Calls the rule for all silent topics, if a check is due.
-    pub(crate) async fn look(&mut self, shared: &Arc<Shared>, member: &Arc<Member>, consumer: &Consumer) {
-        if Instant::now() < self.look_at && !member.is_outdated() {
+    pub(crate) async fn look(&mut self, shared: &Arc<Shared>, instance: &Arc<RuleInstance>, consumer: &Consumer) {
+        if Instant::now() < self.look_at && !instance.is_outdated() {
             return;
         }
-        let rule = member.rule();
+        let rule = instance.rule();
         if !rule.needs_clock() {
             self.look_at = Instant::now() + IDLE;
             return;
@@ -92,28 +92,28 @@ impl Watch {
             self.look_at = Instant::now() + COUNT_AGAIN;
             return;
         }
-        if member.refresh(&shared.node) {
+        if instance.refresh(&shared.node) {
             self.first = None;
         }
         let (left, running_ms) = *self.first.get_or_insert_with(|| {
             let left = RuleQueue::of(&rule).map_or(0, |place| place.deliverable(&shared.node));
-            (left, member.running_ms(shared.node.backend().clock().now_ms()))
+            (left, instance.running_ms(shared.node.backend().clock().now_ms()))
         });
         if left == 0 {
             self.first = None;
-            self.look_at = Instant::now() + look(shared, member, running_ms).await;
+            self.look_at = Instant::now() + look(shared, instance, running_ms).await;
         }
     }
 }
 
 /// Calls the rule for topics that are due and commits the results. Returns the time until the next check.
-async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Duration {
+async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u64) -> Duration {
     let its_shared = Arc::clone(shared);
-    let its_member = Arc::clone(member);
+    let its_member = Arc::clone(instance);
     let Ok(Looked { calls, noted, has_more, ticked_unix_ms }) =
         primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms)).await
     else {
-        tracing::error!(rule = &*member.id, "a look for silent topics ended in a panic");
+        tracing::error!(rule = &*instance.id, "a look for silent topics ended in a panic");
         return RETRY;
     };
     let mut transaction = shared.node.transaction();
@@ -134,11 +134,11 @@ async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Du
         let products: Vec<Product> = called.outputs.iter().map(convert::product).collect();
         if let Err(error) = transaction.produce(&products) {
             // The calls behind this one have seen its state changes, so their topics stay due as well.
-            Stats::add(&member.stats.outputs_refused, 1);
-            *member.last_failure.lock() = Some(format!("{}: {error}", member.rule().file()));
+            Stats::add(&instance.stats.outputs_refused, 1);
+            *instance.last_failure.lock() = Some(format!("{}: {error}", instance.rule().file()));
             let undone: Vec<StateChange> =
                 made.into_iter().chain(calls.by_ref().flat_map(|call| call.changes)).collect();
-            member.state.lock().revert(&undone);
+            instance.state.lock().revert(&undone);
             pause = AGAIN;
             break;
         }
@@ -147,36 +147,36 @@ async fn look(shared: &Arc<Shared>, member: &Arc<Member>, running_ms: u64) -> Du
     }
     changes.extend(noted);
     for StateChange { key, after, .. } in &changes {
-        if let Err(error) = transaction.set(&member.table, key, after.clone()) {
-            tracing::error!(rule = &*member.id, key, %error, "an entry of the rule's state is not kept");
+        if let Err(error) = transaction.set(&instance.table, key, after.clone()) {
+            tracing::error!(rule = &*instance.id, key, %error, "an entry of the rule's state is not kept");
         }
     }
     if !transaction.is_empty()
         && let Err(error) = transaction.commit().await
     {
-        Stats::add(&member.stats.commits_failed, 1);
-        member.state.lock().revert(&changes);
-        tracing::warn!(rule = &*member.id, "{error}: silent topics are told again");
+        Stats::add(&instance.stats.commits_failed, 1);
+        instance.state.lock().revert(&changes);
+        tracing::warn!(rule = &*instance.id, "{error}: silent topics are told again");
         return AGAIN;
     }
-    Stats::add(&member.stats.outputs, outputs as u64);
+    Stats::add(&instance.stats.outputs, outputs as u64);
     if let Some(unix_ms) = ticked_unix_ms {
         if is_retried || pause == AGAIN {
             return pause; // the tick stays due
         } else if !goes_on {
-            member.ticked_unix_ms.store(unix_ms, Ordering::Relaxed);
+            instance.ticked_unix_ms.store(unix_ms, Ordering::Relaxed);
         }
     }
-    if goes_on && pause != AGAIN { Duration::ZERO } else { until_next(shared, member, running_ms, pause) }
+    if goes_on && pause != AGAIN { Duration::ZERO } else { until_next(shared, instance, running_ms, pause) }
 }
 
 /// Returns the time until the next check. Topics still due after a call wait for `pause`.
-fn until_next(shared: &Shared, member: &Member, running_ms: u64, pause: Duration) -> Duration {
+fn until_next(shared: &Shared, instance: &RuleInstance, running_ms: u64, pause: Duration) -> Duration {
     let clock = shared.node.backend().clock();
-    let rule = member.rule();
-    let now_ms = member.running_ms(clock.now_ms());
-    let silence_ms = rule.next_silence_ms(&member.state.lock(), running_ms).map(|at_ms| at_ms.saturating_sub(now_ms));
-    let tick_unix_ms = rule.next_tick_unix_ms(member.ticked_unix_ms.load(Ordering::Relaxed));
+    let rule = instance.rule();
+    let now_ms = instance.running_ms(clock.now_ms());
+    let silence_ms = rule.next_silence_ms(&instance.state.lock(), running_ms).map(|at_ms| at_ms.saturating_sub(now_ms));
+    let tick_unix_ms = rule.next_tick_unix_ms(instance.ticked_unix_ms.load(Ordering::Relaxed));
     let tick_ms = tick_unix_ms.map(|at_ms| at_ms.saturating_sub(clock.unix_ms()).max(1));
     silence_ms.or(tick_ms).map_or(pause, |ms| pause.min(Duration::from_millis(ms)))
 }
@@ -193,16 +193,16 @@ struct Looked {
 }
 
 /// Calls the rule for topics that are due until the time slice is over.
-fn work(shared: &Shared, member: &Member, running_ms: u64) -> Looked {
+fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64) -> Looked {
     let begun = Instant::now();
     let clock = shared.node.backend().clock();
-    let rule = member.rule();
-    let mut state = member.state.lock();
+    let rule = instance.rule();
+    let mut state = instance.state.lock();
     let mut due = rule.silent(&state, running_ms, BATCH_MAX);
     // Only the messages up to the time at which the check was due have been processed.
-    let late_ms = member.running_ms(clock.now_ms()).saturating_sub(running_ms);
+    let late_ms = instance.running_ms(clock.now_ms()).saturating_sub(running_ms);
     let due_unix_ms = clock.unix_ms().saturating_sub(late_ms);
-    let last_unix_ms = member.ticked_unix_ms.load(Ordering::Relaxed);
+    let last_unix_ms = instance.ticked_unix_ms.load(Ordering::Relaxed);
     // The two clocks round differently, so a time just before the last tick is no jump backwards.
     let is_behind = (1..=1_000).contains(&last_unix_ms.saturating_sub(due_unix_ms));
     let tick = rule.tick(last_unix_ms, due_unix_ms).filter(|_| !is_behind);
@@ -210,10 +210,10 @@ fn work(shared: &Shared, member: &Member, running_ms: u64) -> Looked {
     due.extend(tick);
     let mut calls = Vec::with_capacity(due.len());
     for message in &due {
-        let mut called = member.call(&rule, message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
+        let mut called = instance.call(&rule, message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
         // The call records an error itself.
         if let Ok(verdict) = &called.result {
-            member.stats.said(verdict);
+            instance.stats.said(verdict);
         }
         if matches!(called.result, Ok(Verdict::Retry(_))) {
             state.revert(&std::mem::take(&mut called.changes)); // a call that ends with `retry` has no effects

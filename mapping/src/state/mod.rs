@@ -20,7 +20,7 @@ use std::{
 };
 
 use primer::limits::TABLE_VALUE_BYTES_MAX;
-use primer_core::shares::{PartyId, Shares};
+use primer_core::shares::{Shares, TenantId};
 
 pub(crate) use self::script::{StateHandle, module, shown};
 
@@ -48,7 +48,7 @@ pub struct RuleState {
     keys_max: usize,
     bytes_max: usize,
     /// User of the present call.
-    party: PartyId,
+    tenant: TenantId,
     key_shares: Shares,
     byte_shares: Shares,
 }
@@ -56,7 +56,7 @@ pub struct RuleState {
 #[derive(Debug, Clone)]
 struct Entry {
     value: Arc<[u8]>,
-    party: PartyId,
+    tenant: TenantId,
 }
 
 /// Change of one key by a call.
@@ -99,7 +99,7 @@ impl RuleState {
             bytes: 0,
             keys_max,
             bytes_max,
-            party: PartyId::NOBODY,
+            tenant: TenantId::NOBODY,
             key_shares: Shares::new(),
             byte_shares: Shares::new(),
         }
@@ -109,7 +109,7 @@ impl RuleState {
     pub fn restore(&mut self, key: &str, value: &[u8]) -> bool {
         let fits = self.room(key, value.len()).is_ok();
         if fits {
-            self.store(key, Some(Entry { value: value.into(), party: PartyId::NOBODY }));
+            self.store(key, Some(Entry { value: value.into(), tenant: TenantId::NOBODY }));
         }
         fits
     }
@@ -122,7 +122,7 @@ impl RuleState {
     /// Starts a call for the message of a user.
     pub(crate) fn begin_for(&mut self, user: Option<&str>) {
         self.before.clear();
-        self.party = PartyId::of_user(user);
+        self.tenant = TenantId::of_user(user);
     }
 
     /// Rolls back all changes since [`RuleState::begin`].
@@ -152,8 +152,8 @@ impl RuleState {
     pub fn revert(&mut self, changes: &[StateChange]) {
         self.before.clear();
         for change in changes.iter().rev() {
-            let party = self.entries.get(&*change.key).map_or(PartyId::NOBODY, |entry| entry.party);
-            self.store(&change.key, change.before.as_deref().map(|value| Entry { value: value.into(), party }));
+            let tenant = self.entries.get(&*change.key).map_or(TenantId::NOBODY, |entry| entry.tenant);
+            self.store(&change.key, change.before.as_deref().map(|value| Entry { value: value.into(), tenant }));
         }
     }
 
@@ -199,7 +199,7 @@ impl RuleState {
             }
         }
         self.note(key);
-        self.store(key, Some(Entry { value: value.into(), party: self.party }));
+        self.store(key, Some(Entry { value: value.into(), tenant: self.tenant }));
         Ok(())
     }
 
@@ -245,9 +245,9 @@ impl RuleState {
     fn check_share(&self, key: &str, value_bytes: usize) -> Result<(), StateFull> {
         let present = self.get(key);
         let lacks_keys =
-            present.is_none() && self.key_shares.is_exceeded(self.party, self.keys_max.saturating_sub(self.len()));
+            present.is_none() && self.key_shares.is_exceeded(self.tenant, self.keys_max.saturating_sub(self.len()));
         let grows = present.is_none_or(|value| value.len() < value_bytes);
-        let lacks_bytes = grows && self.byte_shares.is_exceeded(self.party, self.bytes_max.saturating_sub(self.bytes));
+        let lacks_bytes = grows && self.byte_shares.is_exceeded(self.tenant, self.bytes_max.saturating_sub(self.bytes));
         if lacks_keys || lacks_bytes { Err(StateFull::Share) } else { Ok(()) }
     }
 
@@ -261,21 +261,21 @@ impl RuleState {
         if let Some(end) = self.get(key).and_then(|value| script::end_of(key, value)) {
             self.by_end.remove(&(end, key.into()));
         }
-        if let Some(Entry { value, party }) = &entry {
+        if let Some(Entry { value, tenant }) = &entry {
             self.by_end.extend(script::end_of(key, value).map(|end| (end, key.into())));
             self.bytes += key.len() + value.len();
-            self.key_shares.add(*party, 1);
-            self.byte_shares.add(*party, key.len() + value.len());
+            self.key_shares.add(*tenant, 1);
+            self.byte_shares.add(*tenant, key.len() + value.len());
         }
         let replaced = match (entry, self.entries.get_mut(key)) {
             (Some(entry), Some(present)) => Some(std::mem::replace(present, entry)),
             (Some(entry), None) => self.entries.insert(key.into(), entry),
             (None, _) => self.entries.remove(key),
         };
-        if let Some(Entry { value, party }) = replaced {
+        if let Some(Entry { value, tenant }) = replaced {
             self.bytes -= key.len() + value.len();
-            self.key_shares.remove(party, 1);
-            self.byte_shares.remove(party, key.len() + value.len());
+            self.key_shares.remove(tenant, 1);
+            self.byte_shares.remove(tenant, key.len() + value.len());
         }
     }
 }

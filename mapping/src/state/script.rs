@@ -12,7 +12,7 @@ use super::{
     windows::{Span, VALUES_MAX, Window},
 };
 use crate::{
-    call::{Call, with_call},
+    call::{CallState, with_call},
     duration,
     values::{self, ValueError, as_float},
 };
@@ -64,7 +64,7 @@ pub(super) fn within<R>(
     if key.is_empty() || key.len() > KEY_BYTES_MAX || key.starts_with('~') {
         return Err(format!("state.{name}: {}", StateError::Key(key.chars().take(64).collect())).into());
     }
-    let result = with_call(ctx, |Call { state, now_unix_ms, found_state_full, .. }| {
+    let result = with_call(ctx, |CallState { state, now_unix_ms, found_state_full, .. }| {
         state.now_unix_ms = *now_unix_ms;
         let result = act(state, *now_unix_ms);
         *found_state_full |= matches!(result, Err(StateError::Full(_)));

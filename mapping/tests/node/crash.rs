@@ -75,7 +75,7 @@ async fn check(folder: Folder, durable: usize, says: &str) {
     let begun = std::time::Instant::now();
     while waiting(&node, "rules/split")
         + node.find_queue("left").map_or(0, |left| {
-            left.info().groups.iter().find(|group| group.name == "rule.on").map_or(0, |group| group.figures.pending)
+            left.info().groups.iter().find(|group| group.name == "rule.on").map_or(0, |group| group.stats.pending)
         })
         > 0
     {

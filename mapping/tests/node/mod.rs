@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 
 use primer::{
     Consumer, Delivery, Message, Node,
-    internal::{frontend::Call, journal},
+    internal::{frontend::CommandContext, storage},
 };
 use primer_mapping::{Host, Mapping};
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ async fn memory() -> Node {
 }
 
 async fn on(disk: &sim::SimDisk) -> Node {
-    let small = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, ..journal::Options::default() };
+    let small = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
     Node::builder().disk(Arc::new(disk.clone())).store(small).start().await.unwrap()
 }
 
@@ -72,7 +72,7 @@ async fn ask(node: &Node, command: &str, fields: Value) -> Result<Value, String>
     node.backend()
         .commands(primer_mapping::COMMANDS)
         .unwrap()
-        .carry_out(command, fields, Call { caller: None, room: 1 << 20 })
+        .carry_out(command, fields, CommandContext { caller: None, room: 1 << 20 })
         .await
         .map_err(|error| error.message)
 }

@@ -171,7 +171,7 @@ async fn a_rule_whose_queue_somebody_deletes_gets_another() {
     node.delete_queue("rules/r").unwrap();
     until("it is there again", || {
         node.find_queue("rules/r")
-            .is_some_and(|queue| queue.info().groups.iter().any(|group| group.figures.consumers == 1))
+            .is_some_and(|queue| queue.info().groups.iter().any(|group| group.stats.consumers == 1))
     })
     .await;
     publish(&node, "a/1", "x").await;
@@ -260,7 +260,7 @@ async fn a_rule_that_comes_back_at_once_has_its_state() {
     until("all are done with", || {
         waiting(&node, "out") >= 10 && {
             let info = source.info();
-            info.groups.iter().any(|group| group.name == "rule.count" && group.figures.pending == 0)
+            info.groups.iter().any(|group| group.name == "rule.count" && group.stats.pending == 0)
         }
     })
     .await;

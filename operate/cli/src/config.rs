@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use primer_config::{Flags, Settings, explain};
 
-use crate::{config_files, features, machine::ThisMachine, serve::Said};
+use crate::{config_files, features, machine::ThisMachine, serve::ConfigFlags};
 
 /// Name of the file that `primer init` writes, and that is read from the working directory by default.
 pub(crate) const FILE: &str = "primer.toml";
@@ -15,12 +15,12 @@ pub(crate) const FILE: &str = "primer.toml";
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {
     /// Check the configuration, and print "ok" and warnings, or all errors with their places. The exit code is 0 or 1.
-    Check(Said),
+    Check(ConfigFlags),
     /// Show the value, origin, default and allowed values of a key, and whether a reload applies changes. Without a
     /// key, list all keys that are set.
     Explain(Explain),
     /// Print the effective configuration as TOML, without passwords.
-    Show(Said),
+    Show(ConfigFlags),
 }
 
 /// Options of `primer config explain`.
@@ -34,15 +34,15 @@ pub(crate) struct Explain {
     #[arg(value_name = "KEY")]
     key: Option<String>,
     #[command(flatten)]
-    said: Said,
+    flags: ConfigFlags,
 }
 
 pub(crate) fn run(what: Config) -> anyhow::Result<ExitCode> {
     match what {
-        Config::Check(said) => return check(&said.into_flags()),
-        Config::Show(said) => print!("{}", explain::show(&load(&said.into_flags())?)),
-        Config::Explain(Explain { all, key, said }) => {
-            let settings = load(&said.into_flags())?;
+        Config::Check(flags) => return check(&flags.into_flags()),
+        Config::Show(flags) => print!("{}", explain::show(&load(&flags.into_flags())?)),
+        Config::Explain(Explain { all, key, flags }) => {
+            let settings = load(&flags.into_flags())?;
             match key {
                 None => print!("{}", explain::overview(&settings, all)),
                 Some(name) => match explain::key(&settings, &name) {

@@ -9,14 +9,14 @@ use std::{
 
 use primer_broker::{
     DataOptions,
-    journal::{self, Report},
+    storage::{self, Report},
 };
 use primer_core::quantity::size;
 
 use crate::machine::ThisMachine;
 
 pub(crate) fn budget(text: &str) -> Result<u64, String> {
-    let least = journal::BUDGET_BYTES_MIN;
+    let least = storage::BUDGET_BYTES_MIN;
     size(text).and_then(|bytes| {
         if bytes < least {
             Err(format!("`{text}` is too little: the minimum is {}M", least.div_ceil(1 << 20)))

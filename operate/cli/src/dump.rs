@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use primer_broker::journal;
+use primer_broker::storage;
 use primer_dump::{Dumped, Packed, Progress, Restored, Secrets, Source};
 
 use crate::data_dir::{budget, budget_bytes, leave_to_owner};
@@ -107,7 +107,7 @@ fn judge(dumped: &Dumped) -> ExitCode {
 pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
     let Restore { directory, merge, connect, disk_limit, file } = arguments;
     let budget_bytes = disk_limit.unwrap_or_else(|| budget_bytes(&directory));
-    let store = journal::Options { budget_bytes, ..journal::Options::default() };
+    let store = storage::Options { budget_bytes, ..storage::Options::default() };
     let what = primer_dump::Restore {
         directory: directory.clone(),
         store,

@@ -8,7 +8,7 @@ use clap::{
     error::{ContextKind, ErrorKind},
 };
 use primer_config::schema::sections;
-use primer_core::renamed;
+use primer_core::renamed_settings;
 
 /// Headings of `primer --help`, each with its commands.
 const CHAPTERS: [(&str, &[&str]); 6] = [
@@ -110,7 +110,7 @@ pub(crate) fn advice(words: &[String], error: &clap::Error) -> Option<String> {
             }
             let takes_keys = matches!(noun, "serve" | "config");
             let former = FORMER_OPTIONS.into_iter().find(|(old, _)| *old == name).map(|(_, new)| new.to_owned());
-            let present = renamed::setting(&name);
+            let present = renamed_settings::setting(&name);
             let meant = match takes_keys {
                 true => key_of_option(present.unwrap_or(&name)).map(|key| format!("--set {key}=VALUE")),
                 false => present.map(|new| format!("--{}", new.replace('_', "-"))),

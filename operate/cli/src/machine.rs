@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use primer_config::{Machine, Thing, limits::FILE_BYTES_MAX};
+use primer_config::{FileKind, Machine, limits::FILE_BYTES_MAX};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Assumed memory if the system does not report its size.
@@ -46,9 +46,9 @@ impl Machine for ThisMachine {
         fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect()
     }
 
-    fn look(&self, path: &Path) -> Option<Thing> {
+    fn look(&self, path: &Path) -> Option<FileKind> {
         let is_folder = fs::metadata(path).ok()?.is_dir();
-        Some(if is_folder { Thing::Folder } else { Thing::File })
+        Some(if is_folder { FileKind::Folder } else { FileKind::File })
     }
 
     fn memory_bytes(&self) -> u64 {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand, ValueEnum};
-use primer_broker::journal::{self, Checked, FileCheck, Folder};
+use primer_broker::storage::{self, Checked, FileCheck, Folder};
 use primer_dump::Survey;
 use serde_json::{Value, json};
 
@@ -71,7 +71,7 @@ fn check(place: &StoreArgs) -> anyhow::Result<ExitCode> {
     let StoreArgs { directory, json } = place;
     primer_dump::look_for(directory)?;
     let folder = Folder::take_to_read(directory)?;
-    let checked = journal::check(Arc::new(folder))?;
+    let checked = storage::check(Arc::new(folder))?;
     // A record that is sound for the store may still be invalid for the broker.
     let mut reading = primer_dump::open(directory)?;
     let survey = primer_dump::survey(directory, &mut reading, 0, false).ok();

@@ -115,7 +115,7 @@ pub(crate) async fn feed_watchdog(console: Console) {
             tell(&[NotifyState::Status(&status)]);
             shown = fault;
         }
-        let is_disk_hung = console.node().backend().journal().is_some_and(|journal| journal.is_hung());
+        let is_disk_hung = console.node().backend().storage().is_some_and(|storage| storage.is_hung());
         if watchdog.is_some() && console.is_live() && !is_disk_hung {
             tell(&[NotifyState::Watchdog]);
         }

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(crate) use primer_core::{
+    humanize::span,
     quantity::{count_text as count, time},
-    readable::span,
 };
 
 /// Formats a number of bytes: `17 B`, `1.5 KiB`, `256 MiB`.

@@ -52,7 +52,7 @@ pub(crate) struct Client<'a> {
 
 /// Result of [`Client::next`].
 #[derive(Debug)]
-pub(crate) enum Happening {
+pub(crate) enum ClientEvent {
     Event(Event),
     /// The connection is lost. The next call waits one second and reconnects.
     Lost(String),
@@ -131,12 +131,12 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// Returns an error if the broker violates the protocol.
-    pub(crate) async fn next(&mut self) -> Result<Happening, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<ClientEvent, Failure> {
         loop {
             let event = self.session.next_event();
             printer::print_lines(&self.session.take_trace());
             match event {
-                Ok(Some(event)) => return Ok(Happening::Event(event)),
+                Ok(Some(event)) => return Ok(ClientEvent::Event(event)),
                 Ok(None) => {}
                 Err(violation) => return Err(self.broken(violation)),
             }
@@ -258,10 +258,10 @@ impl<'a> Client<'a> {
         }
     }
 
-    fn lose(&mut self, why: String) -> Happening {
+    fn lose(&mut self, why: String) -> ClientEvent {
         self.link = None;
         self.retry_at = Instant::now() + RECONNECT_DELAY;
-        Happening::Lost(why)
+        ClientEvent::Lost(why)
     }
 
     async fn reopen(&mut self) -> Result<(), Failure> {

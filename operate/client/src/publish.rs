@@ -8,7 +8,7 @@ use tokio::{sync::mpsc::Receiver, time::Instant};
 
 use crate::{
     arguments::Publish,
-    client::{Client, Happening, until},
+    client::{Client, ClientEvent, until},
     complain,
     failure::{Failure, refused},
     limits::UNSENT_BYTES_MAX,
@@ -63,12 +63,12 @@ async fn publish_one(options: &Options, arguments: &Publish, payload: &[u8]) -> 
     let mut next_at = None;
     loop {
         tokio::select! {
-            happening = client.next() => match happening? {
-                Happening::Lost(why) => return Err(Failure::Lost { place: options.server.place(), why }),
-                Happening::Event(Event::Connected) => {
+            event = client.next() => match event? {
+                ClientEvent::Lost(why) => return Err(Failure::Lost { place: options.server.place(), why }),
+                ClientEvent::Event(Event::Connected) => {
                     client.publish(topic, payload.to_vec(), arguments.retain)?;
                 }
-                Happening::Event(event @ Event::Published { .. }) => {
+                ClientEvent::Event(event @ Event::Published { .. }) => {
                     refusals.note(&event);
                     count += 1;
                     if count == arguments.repeat {
@@ -76,7 +76,7 @@ async fn publish_one(options: &Options, arguments: &Publish, payload: &[u8]) -> 
                     }
                     next_at = Some(Instant::now() + arguments.repeat_delay);
                 }
-                Happening::Event(event) => stop_for(options, event)?,
+                ClientEvent::Event(event) => stop_for(options, event)?,
             },
             () = until(next_at) => {
                 next_at = None;
@@ -101,11 +101,11 @@ async fn publish_lines(options: &Options, retain: bool) -> Result<(), Failure> {
             && !client.session().is_window_full()
             && client.unsent() < UNSENT_BYTES_MAX;
         tokio::select! {
-            happening = client.next() => match happening? {
-                Happening::Lost(why) => complain_of_loss(options, &why),
-                Happening::Event(Event::Connected) => {}
-                Happening::Event(event @ Event::Published { .. }) => refusals.note(&event),
-                Happening::Event(event) => stop_for(options, event)?,
+            event = client.next() => match event? {
+                ClientEvent::Lost(why) => complain_of_loss(options, &why),
+                ClientEvent::Event(Event::Connected) => {}
+                ClientEvent::Event(event @ Event::Published { .. }) => refusals.note(&event),
+                ClientEvent::Event(event) => stop_for(options, event)?,
             },
             line = next_line(&mut lines, wants_line) => match line {
                 Some(Ok(line)) => {

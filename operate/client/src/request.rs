@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::{
     arguments::Request,
-    client::{Client, Happening, until},
+    client::{Client, ClientEvent, until},
     failure::Failure,
     limits::FAREWELL_PATIENCE,
     options::Options,
@@ -27,18 +27,18 @@ pub(crate) async fn run(options: &Options, arguments: &Request) -> Result<(), Fa
     let end = options.output.timeout.map(|timeout| Instant::now() + timeout);
     let (result, reason) = loop {
         tokio::select! {
-            happening = client.next() => match happening? {
-                Happening::Lost(why) => return Err(Failure::Lost { place: options.server.place(), why }),
-                Happening::Event(Event::Connected) => {
+            event = client.next() => match event? {
+                ClientEvent::Lost(why) => return Err(Failure::Lost { place: options.server.place(), why }),
+                ClientEvent::Event(Event::Connected) => {
                     client.subscribe(std::slice::from_ref(response_topic))?;
                 }
-                Happening::Event(Event::Subscribed { codes, .. }) => {
+                ClientEvent::Event(Event::Subscribed { codes, .. }) => {
                     if let Some(code) = codes.first().filter(|code| **code >= 0x80) {
                         return Err(Failure::Denied(format!("{response_topic:?}: {}", ReasonCode(*code).name())));
                     }
                     client.publish(topic, payload.clone(), false)?;
                 }
-                Happening::Event(Event::Message(message)) => {
+                ClientEvent::Event(Event::Message(message)) => {
                     let is_it = is_response(options, &message);
                     if is_it {
                         printer::print(&options.output, &message)?;
@@ -48,12 +48,12 @@ pub(crate) async fn run(options: &Options, arguments: &Request) -> Result<(), Fa
                         break (Ok(()), ReasonCode::SUCCESS);
                     }
                 }
-                Happening::Event(event @ Event::Published { .. }) => {
+                ClientEvent::Event(event @ Event::Published { .. }) => {
                     let mut refusals = Refusals::default();
                     refusals.note(&event);
                     refusals.into_result()?;
                 }
-                Happening::Event(event) => stop_for(options, event)?,
+                ClientEvent::Event(event) => stop_for(options, event)?,
             },
             () = until(end) => break (Err(Failure::TimedOut), ReasonCode::DISCONNECT_WITH_WILL),
         }

@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::{
     arguments::Subscribe,
-    client::{Client, Happening, until},
+    client::{Client, ClientEvent, until},
     complain,
     failure::Failure,
     limits::FAREWELL_PATIENCE,
@@ -49,9 +49,9 @@ pub(crate) async fn run(options: &Options, arguments: &Subscribe) -> Result<(), 
             break (subscriber.refusals.into_result(), ReasonCode::SUCCESS);
         }
         tokio::select! {
-            happening = client.next() => match happening? {
-                Happening::Lost(why) => complain_of_loss(options, &why),
-                Happening::Event(event) => subscriber.handle(&mut client, event)?,
+            event = client.next() => match event? {
+                ClientEvent::Lost(why) => complain_of_loss(options, &why),
+                ClientEvent::Event(event) => subscriber.handle(&mut client, event)?,
             },
             _ = interrupt.recv() => break (Ok(()), ReasonCode::DISCONNECT_WITH_WILL),
             _ = terminate.recv() => break (Ok(()), ReasonCode::DISCONNECT_WITH_WILL),

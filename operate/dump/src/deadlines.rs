@@ -1,7 +1,7 @@
 //! Conversion of deadlines. Stores use [`SteadyTime`], which has no meaning outside the store; dumps use the wall
 //! clock.
 
-use primer::internal::journal::{Stamp, StoreState, stamp_of};
+use primer::internal::storage::{Stamp, StoreState, stamp_of};
 use primer_core::time::SteadyTime;
 
 /// Converts the deadlines of one store to the wall clock.

@@ -9,19 +9,18 @@ use std::{
 };
 
 use primer::internal::{
-    journal::{Disk, Folder, Image, OpenError, QueueId, Reading, Report, StoreState, Stored},
     log::offline::StoredLog,
+    storage::{Disk, Folder, Image, OpenError, QueueId, Reading, Report, StoreState, Stored},
 };
 
 use super::{
     DumpError, Progress,
     deadlines::Deadlines,
+    export::{self, Collector},
     format::{End, FORMAT, FORMAT_OF_PARTS, Header, Line, Message, PartHeader, Row, Session},
     keyed,
     lines::hexadecimal,
-    logs,
-    outward::{self, Gathering},
-    queue_outward, tables,
+    logs, queue_export, tables,
 };
 
 /// Result of a dump.
@@ -158,20 +157,20 @@ pub(super) fn write<C: Contents>(
     let mut writer = Writer::new(out, progress);
     writer.begin(program, time, store.report().incarnation, part);
     let state = store.state();
-    let superseded = outward::superseded(state);
+    let superseded = export::superseded(state);
     let mut left_out =
         writer.sessions(state, &superseded, number) + writer.queues(state) + writer.tables(state, secrets);
-    let mut gathering = Gathering::new(Deadlines::of(state), number, superseded);
+    let mut collector = Collector::new(Deadlines::of(state), number, superseded);
     let visited = store.visit(&mut |state, stored| {
         if writer.error.is_none() {
-            gathering.take(state, &stored, &mut |message| writer.message(message));
+            collector.take(state, &stored, &mut |message| writer.message(message));
         }
     });
-    gathering.end(&mut |message| writer.message(message));
+    collector.end(&mut |message| writer.message(message));
     visited.map_err(DumpError::Store)?;
-    left_out += gathering.left_out + store.report().damaged;
-    left_out += keyed::visit(&gathering.rows, store.state(), &mut |row| writer.row(row));
-    let logs = gathering.of_logs.into_logs(store.state(), &store.disk());
+    left_out += collector.left_out + store.report().damaged;
+    left_out += keyed::visit(&collector.rows, store.state(), &mut |row| writer.row(row));
+    let logs = collector.of_logs.into_logs(store.state(), &store.disk());
     let of_logs = logs.and_then(|logs| writer.logs(logs, C::IS_RUNNING, number.is_some()));
     left_out += of_logs.map_err(|error| DumpError::Store(OpenError::Disk(error)))?;
     let progress = writer.end(left_out)?;
@@ -229,15 +228,14 @@ impl<'w> Writer<'w> {
         let mut left_out = 0;
         let deadlines = Deadlines::of(state);
         for (id, queue) in state.queues() {
-            let Some((mut session, nonsense)) = outward::session(queue, deadlines) else { continue };
+            let Some((mut session, nonsense)) = export::session(queue, deadlines) else { continue };
             if superseded.contains(&id) {
-                session.client_id = outward::superseded_name(part, id);
+                session.client_id = export::superseded_name(part, id);
                 session.expiry_s = Some(0);
                 session.subscriptions.clear();
             }
-            session.served = outward::replica_note(queue)
-                .filter(|_| part.is_some())
-                .map(|note| (note.epoch, note.served_cluster_ms));
+            session.served =
+                export::replica_note(queue).filter(|_| part.is_some()).map(|note| (note.epoch, note.served_cluster_ms));
             left_out += nonsense;
             self.session(session);
         }
@@ -247,7 +245,7 @@ impl<'w> Writer<'w> {
     /// Writes all queues. Returns the number of invalid entries.
     fn queues(&mut self, state: &StoreState) -> u64 {
         let mut left_out = 0;
-        for (queue, nonsense) in queue_outward::queues(state) {
+        for (queue, nonsense) in queue_export::queues(state) {
             left_out += nonsense;
             self.done.queues += 1;
             self.write(&Line::Queue(queue));

@@ -6,51 +6,57 @@ use std::collections::HashSet;
 use primer::{
     internal::{
         frontend::{FoundRows, KeyedRow, keyed_name, read_keyed_name},
-        journal::StoreState,
+        storage::StoreState,
     },
     limits::{TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX},
 };
 
 use super::{
     format::{Base64, Row},
-    inward::{Inward, KeyedTarget, Wrong, wrong},
+    import::{Importer, KeyedTarget, LineError, line_error},
 };
 
 /// Maximum number of bytes of a value. A node with the smallest disk budget can still write such a row.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
 impl Row<'_> {
-    fn check(&self) -> Result<(), Wrong> {
+    fn check(&self) -> Result<(), LineError> {
         let Self { table, key, value } = self;
         if table.len() > TABLE_NAME_BYTES_MAX {
-            return Err(wrong(format!("a row of a table with a name of {} bytes", table.len()), "255 bytes at most"));
+            return Err(line_error(
+                format!("a row of a table with a name of {} bytes", table.len()),
+                "255 bytes at most",
+            ));
         }
         if table.contains('\0') {
-            return Err(wrong(format!("a row of the table {table:?}"), "a name without U+0000"));
+            return Err(line_error(format!("a row of the table {table:?}"), "a name without U+0000"));
         }
         if key.len() > TABLE_KEY_BYTES_MAX {
-            return Err(wrong(format!("the table {table:?} has a key of {} bytes", key.len()), "1,024 bytes at most"));
+            return Err(line_error(
+                format!("the table {table:?} has a key of {} bytes", key.len()),
+                "1,024 bytes at most",
+            ));
         }
         if value.0.len() > VALUE_BYTES_MAX {
             let says = format!("the value of {key:?} in the table {table:?} has {} bytes", value.0.len());
-            return Err(wrong(says, "1,048,576 at most"));
+            return Err(line_error(says, "1,048,576 at most"));
         }
         Ok(())
     }
 }
 
-impl Inward {
+impl Importer {
     pub(super) fn has_row(&self, row: &Row<'_>) -> bool {
         self.keyed_tables.get(&*row.table).is_some_and(|target| target.keys.contains(&*row.key))
     }
 
     /// Checks the limits of a row and that its key is unique, and adds the row to the new store.
-    pub(super) fn row(&mut self, row: &Row<'_>) -> Result<(), Wrong> {
+    pub(super) fn row(&mut self, row: &Row<'_>) -> Result<(), LineError> {
         row.check()?;
         let Row { table, key, value } = row;
         if self.has_row(row) {
             let says = format!("the row {key:?} of the table {table:?} was there before");
-            return Err(wrong(says, "a key, once in a table"));
+            return Err(line_error(says, "a key, once in a table"));
         }
         let (name, mut target) = self.keyed_tables.remove_entry(&**table).unwrap_or_else(|| {
             ((**table).into(), KeyedTarget { queue: self.define(keyed_name(table)), keys: HashSet::new() })

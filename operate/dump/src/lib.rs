@@ -2,7 +2,7 @@
 //! people and programs.
 //!
 //! [`dump`] writes the contents of a data directory, and [`restore`] creates a data directory from a dump, on which a
-//! broker continues. [`survey`] describes a data directory, [`peruse()`] the messages of a dump. All lock the data
+//! broker continues. [`survey`] describes a data directory, [`scan()`] the messages of a dump. All lock the data
 //! directory, so none of them runs beside a broker on the same directory. [`dump`] and [`survey`] change no file there.
 //! [`backup`] makes dumps inside of running brokers. [`CsvExport`] writes the records of a log as CSV.
 //!
@@ -13,35 +13,35 @@ pub mod backup;
 mod csv_export;
 mod deadlines;
 mod dump;
+mod export;
 mod format;
-mod inward;
+mod gzip;
+mod import;
 mod keyed;
 mod lines;
 mod logs;
 mod merge;
 mod mosquitto;
-mod outward;
-mod pack;
-mod peruse;
-mod queue_inward;
+mod queue_export;
+mod queue_import;
 mod queue_lines;
-mod queue_outward;
 mod restore;
+mod scan;
 mod survey;
 mod tables;
 mod union;
 
 use std::{io, path::PathBuf};
 
-use primer::internal::journal::{FolderError, OpenError};
+use primer::internal::storage::{FolderError, OpenError};
 
 pub use self::{
     csv_export::CsvExport,
     dump::{Dumped, Redact, Secrets, dump, look_for, open},
+    gzip::{Packed, unpack},
     mosquitto::{Converted, DatabaseError, convert_mosquitto},
-    pack::{Packed, unpack},
-    peruse::{Perused, PerusedPlace, peruse},
     restore::{Restore, Restored, Source, restore},
+    scan::{ScannedMessage, ScannedPlace, scan},
     survey::{File, Oldest, Queue, Survey, Table, survey},
 };
 

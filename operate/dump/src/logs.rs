@@ -17,7 +17,7 @@ use primer_core::message::{NEVER_MS, Parts};
 use super::{
     DumpError,
     format::{Base64, Log, Record},
-    inward::{self, Wrong, wrong},
+    import::{self, LineError, line_error},
 };
 
 pub(super) fn line(header: &LogHeader, epoch: Option<u64>) -> Log<'_> {
@@ -38,24 +38,26 @@ pub(super) fn record_line(record: &log::Record) -> Record<'_> {
         time_unix_ms: unix_ms_of(record.time),
         topic: record.topic().into(),
         payload: Base64(record.payload().into()),
-        properties: super::outward::properties(record.message().properties()).unwrap_or_default(),
+        properties: super::export::properties(record.message().properties()).unwrap_or_default(),
         publisher: publisher.map(Cow::Borrowed),
         key: key.map(|key| Base64(key.into())),
     }
 }
 
 pub(super) fn begin(
-    import: &mut LogImport,
+    log_import: &mut LogImport,
     Log { name, definition, next_offset, entries, .. }: Log<'_>,
-) -> Result<(), Wrong> {
+) -> Result<(), LineError> {
     const VALID: &str = "a valid log with an offset below 2^63, once in a dump";
-    i64::try_from(next_offset).map_err(|_| wrong(format!("the offset {next_offset}"), VALID))?;
+    i64::try_from(next_offset).map_err(|_| line_error(format!("the offset {next_offset}"), VALID))?;
     let entries = entries.into_iter().map(|(key, value)| (key, value.0.into_owned())).collect();
-    import.begin(LogHeader { name, definition, next_offset, entries }).map_err(|error| wrong(error.to_string(), VALID))
+    log_import
+        .begin(LogHeader { name, definition, next_offset, entries })
+        .map_err(|error| line_error(error.to_string(), VALID))
 }
 
-pub(super) fn add(import: &mut LogImport, record: &Record<'_>) -> Result<(), Wrong> {
-    let properties = inward::content(&record.topic, &record.properties)?;
+pub(super) fn add(log_import: &mut LogImport, record: &Record<'_>) -> Result<(), LineError> {
+    let properties = import::content(&record.topic, &record.properties)?;
     let parts =
         Parts { topic: &record.topic, properties: &properties, payload: &record.payload.0, expires_at_ms: NEVER_MS };
     let origin = Origin {
@@ -63,28 +65,31 @@ pub(super) fn add(import: &mut LogImport, record: &Record<'_>) -> Result<(), Wro
         key: record.key.as_ref().map(|key| &*key.0),
         ..Origin::default()
     };
-    let is_added = import.add(record.offset, record.time_unix_ms, &parts, origin);
+    let is_added = log_import.add(record.offset, record.time_unix_ms, &parts, origin);
     is_added.then_some(()).ok_or_else(|| {
-        wrong(format!("a record with the offset {}", record.offset), "ascending offsets behind the line of their log")
+        line_error(
+            format!("a record with the offset {}", record.offset),
+            "ascending offsets behind the line of their log",
+        )
     })
 }
 
-pub(super) fn write(import: &mut LogImport, is_due: bool) -> Result<(), DumpError> {
-    import.write(is_due).map_err(|error| DumpError::Refused { says: error.to_string() })
+pub(super) fn write(log_import: &mut LogImport, is_due: bool) -> Result<(), DumpError> {
+    log_import.write(is_due).map_err(|error| DumpError::Refused { says: error.to_string() })
 }
 
 /// Keeps a log of the existing store in a merge. Returns the number of records that are left out.
-pub(super) fn keep(import: &mut LogImport, log: &mut StoredLog) -> Result<u64, DumpError> {
-    match import.begin(log.header.clone()) {
+pub(super) fn keep(log_import: &mut LogImport, log: &mut StoredLog) -> Result<u64, DumpError> {
+    match log_import.begin(log.header.clone()) {
         Err(LogError::Exists(_)) if log.header.next_offset == 0 => return Ok(0),
         begun => begun.map_err(|_| DumpError::LogTwice { name: log.header.name.clone() })?,
     }
     let mut failed = None;
     let mut left_out = 0;
     let missing = log.visit(&mut |record| {
-        left_out += u64::from(add(import, &record_line(record)).is_err());
-        failed = failed.take().or(write(import, false).err());
+        left_out += u64::from(add(log_import, &record_line(record)).is_err());
+        failed = failed.take().or(write(log_import, false).err());
     });
-    failed.map_or_else(|| write(import, true), Err)?;
+    failed.map_or_else(|| write(log_import, true), Err)?;
     Ok(left_out + missing.map_err(|error| DumpError::Refused { says: error.to_string() })?)
 }

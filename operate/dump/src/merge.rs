@@ -1,23 +1,22 @@
 //! Merge of an existing store into a restored one. Existing data is kept if the dump has nothing of the same name;
-//! queues with the same name are united by `queue_inward`.
+//! queues with the same name are united by `queue_import`.
 
 use std::collections::{BTreeMap, HashSet};
 
 use primer::internal::{
     frontend::FoundRows,
-    journal::{OpenError, Reading, StoreState},
     log::FoundBatches,
+    storage::{OpenError, Reading, StoreState},
 };
 
 use super::{
     DumpError,
     deadlines::Deadlines,
+    export::{self, Collector},
     format::{Destination, Message},
-    inward::Inward,
-    keyed,
-    outward::{self, Gathering},
+    import::Importer,
+    keyed, queue_export,
     queue_lines::Queue,
-    queue_outward,
     restore::Restored,
     tables,
 };
@@ -29,12 +28,12 @@ pub(super) type Queues = BTreeMap<String, Queue>;
 /// of all messages.
 pub(super) fn queues_of(existing: &mut Reading, restored: &mut Restored) -> Result<Queues, OpenError> {
     let mut queues = Queues::new();
-    for (queue, nonsense) in queue_outward::queues(existing.state()) {
+    for (queue, nonsense) in queue_export::queues(existing.state()) {
         restored.left_out += nonsense;
         queues.insert(queue.name.clone(), queue);
     }
     existing.visit(&mut |state, stored| {
-        let name = state.queue(stored.queue).and_then(queue_outward::name);
+        let name = state.queue(stored.queue).and_then(queue_export::name);
         if let Some(queue) = name.and_then(|name| queues.get_mut(name)) {
             queue.next = queue.next.max(stored.position.saturating_add(1));
         }
@@ -49,42 +48,42 @@ pub(super) fn queues_of(existing: &mut Reading, restored: &mut Restored) -> Resu
 pub(super) fn merge(
     existing: &mut Reading,
     queues: &Queues,
-    inward: &mut Inward,
+    importer: &mut Importer,
     restored: &mut Restored,
 ) -> Result<FoundBatches, DumpError> {
-    let topics = inward.begin_another();
+    let topics = importer.begin_another();
     let mut replaced: HashSet<String> = HashSet::new();
     let deadlines = Deadlines::of(existing.state());
     for (_, queue) in existing.state().queues() {
-        let Some((session, nonsense)) = outward::session(queue, deadlines) else { continue };
+        let Some((session, nonsense)) = export::session(queue, deadlines) else { continue };
         restored.left_out += nonsense;
-        if inward.has_session(&session.client_id) {
+        if importer.has_session(&session.client_id) {
             replaced.insert(session.client_id);
-        } else if inward.session(&session).is_ok() {
+        } else if importer.session(&session).is_ok() {
             restored.sessions_kept += 1;
         } else {
             restored.left_out += 1;
         }
-        inward.write()?;
+        importer.write()?;
     }
     restored.sessions_replaced = replaced.len() as u64;
     for queue in queues.values() {
-        if inward.has_queue(&queue.name) {
+        if importer.has_queue(&queue.name) {
             restored.queues_united += 1;
-        } else if inward.check_queue(queue, None).is_ok() {
+        } else if importer.check_queue(queue, None).is_ok() {
             restored.queues_kept += 1;
-            inward.queue(queue, None)?;
+            importer.queue(queue, None)?;
         } else {
             restored.left_out += 1;
         }
     }
     for (table, nonsense) in tables::tables(existing.state()) {
         restored.left_out += nonsense;
-        if inward.has_table(&table.name) {
+        if importer.has_table(&table.name) {
             restored.tables_replaced += u64::from(!table.is_hold() && !table.is_accounts());
-        } else if inward.check_table(&table).is_ok() {
+        } else if importer.check_table(&table).is_ok() {
             restored.tables_kept += 1;
-            inward.table(&table)?;
+            importer.table(&table)?;
         } else {
             restored.left_out += 1;
         }
@@ -100,20 +99,20 @@ pub(super) fn merge(
         if message.to.is_empty() || failed.is_some() {
             return;
         }
-        match inward.message(&message) {
+        match importer.message(&message) {
             Ok(()) => restored.messages_kept += 1,
             Err(_) => restored.left_out += 1,
         }
-        failed = inward.write().err();
+        failed = importer.write().err();
     };
-    let mut gathering = Gathering::new(deadlines, None, HashSet::new());
-    let visited = existing.visit(&mut |state, stored| gathering.take(state, &stored, &mut take));
-    gathering.end(&mut take);
-    restored.left_out += gathering.left_out;
+    let mut collector = Collector::new(deadlines, None, HashSet::new());
+    let visited = existing.visit(&mut |state, stored| collector.take(state, &stored, &mut take));
+    collector.end(&mut take);
+    restored.left_out += collector.left_out;
     match (failed, visited) {
         (Some(error), _) => Err(error),
         (None, Err(error)) => Err(DumpError::Refused { says: error.to_string() }),
-        (None, Ok(())) => keep_rows(&gathering.rows, existing.state(), inward, restored).map(|()| gathering.of_logs),
+        (None, Ok(())) => keep_rows(&collector.rows, existing.state(), importer, restored).map(|()| collector.of_logs),
     }
 }
 
@@ -121,16 +120,16 @@ pub(super) fn merge(
 fn keep_rows(
     found: &FoundRows,
     state: &StoreState,
-    inward: &mut Inward,
+    importer: &mut Importer,
     restored: &mut Restored,
 ) -> Result<(), DumpError> {
     let mut written = Ok(());
     let left_out = keyed::visit(found, state, &mut |row| {
-        if inward.has_row(&row) {
+        if importer.has_row(&row) {
             restored.rows_replaced += 1;
-        } else if written.is_ok() && inward.row(&row).is_ok() {
+        } else if written.is_ok() && importer.row(&row).is_ok() {
             restored.rows_kept += 1;
-            written = inward.write();
+            written = importer.write();
         }
     });
     restored.left_out += left_out;

@@ -176,8 +176,8 @@ mod tests {
             assert_eq!(serde_json::to_string(&text).unwrap(), json);
             assert_eq!(serde_json::from_str::<Text>(json).unwrap(), text);
         }
-        for wrong in ["7", "{\"base64\":\"?\"}", "{\"base64\":\"\",\"more\":1}", "{}"] {
-            assert!(serde_json::from_str::<Text>(wrong).is_err(), "{wrong}");
+        for line_error in ["7", "{\"base64\":\"?\"}", "{\"base64\":\"\",\"more\":1}", "{}"] {
+            assert!(serde_json::from_str::<Text>(line_error).is_err(), "{line_error}");
         }
     }
 }

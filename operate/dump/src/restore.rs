@@ -9,21 +9,20 @@ use std::{
 
 use primer::internal::{
     frontend::FoundRows,
-    journal::{Building, Disk, Folder, OpenError, Options, Reading},
     log::{FoundBatches, offline::LogImport},
+    storage::{Building, Disk, Folder, OpenError, Options, Reading},
 };
 
 use super::{
-    DumpError, Progress, Redact,
+    DumpError, Progress, Redact, export,
     format::Line,
-    inward::{Inward, Wrong},
+    gzip::{open_file, unpack},
+    import::{Importer, LineError},
     keyed,
     lines::Lines,
     logs,
     merge::{self, Queues},
-    outward,
-    pack::{open_file, unpack},
-    queue_outward, tables,
+    queue_export, tables,
     union::{Take, Union},
 };
 
@@ -155,15 +154,15 @@ fn build(
     let mut existing = look()?;
     look_at(&directory, &mut existing, merge)?;
     let mut there = Queues::new();
-    if merge && queue_outward::queues(existing.state()).next().is_some() {
+    if merge && queue_export::queues(existing.state()).next().is_some() {
         there = merge::queues_of(&mut existing, &mut restored).map_err(opened)?;
         drop(existing);
         existing = look()?; // a store can be visited only once
     }
     let failed = |source| DumpError::Build { directory: directory.clone(), source };
     let building = Building::begin(&directory).map_err(failed)?;
-    let mut inward = Inward::new(new_store(&building, &store, incarnation, &existing).map_err(opened)?, merge);
-    let mut import = LogImport::new(Arc::clone(&folder));
+    let mut importer = Importer::new(new_store(&building, &store, incarnation, &existing).map_err(opened)?, merge);
+    let mut log_import = LogImport::new(Arc::clone(&folder));
     feed(&mut |mut line, number| {
         if let Line::Table(table) = &mut line {
             table.keep_secrets(existing.state(), redact);
@@ -171,24 +170,27 @@ fn build(
                 table.keep_entries(existing.state());
             }
         }
-        take(line, &there, &mut inward, &mut import)?.map_err(|Wrong { says, expected }| {
+        take(line, &there, &mut importer, &mut log_import)?.map_err(|LineError { says, expected }| {
             let expected = expected.to_owned();
             DumpError::Line { line: number, says, expected }
         })?;
-        inward.write()
+        importer.write()
     })?;
-    logs::write(&mut import, true)?;
-    if holds && !inward.has_table(primer_broker::restore_hold::TABLE) {
-        inward.table(&tables::Table::hold())?;
+    logs::write(&mut log_import, true)?;
+    if holds && !importer.has_table(primer_broker::restore_hold::TABLE) {
+        importer.table(&tables::Table::hold())?;
     }
-    let found =
-        if merge { merge::merge(&mut existing, &there, &mut inward, &mut restored)? } else { FoundBatches::default() };
+    let found = if merge {
+        merge::merge(&mut existing, &there, &mut importer, &mut restored)?
+    } else {
+        FoundBatches::default()
+    };
     let mut old_logs = found.into_logs(existing.state(), &folder).map_err(failed)?;
     for log in &mut old_logs {
-        restored.left_out += logs::keep(&mut import, log)?;
+        restored.left_out += logs::keep(&mut log_import, log)?;
     }
-    inward.finish(&mut import)?;
-    import.keep();
+    importer.finish(&mut log_import)?;
+    log_import.keep();
     drop(existing); // closes the old store before its files are replaced
     building.take_place().map_err(failed)?;
     for log in old_logs {
@@ -206,7 +208,7 @@ fn new_store(
     options: &Options,
     incarnation: u64,
     existing: &Reading,
-) -> Result<primer::internal::journal::Store, OpenError> {
+) -> Result<primer::internal::storage::Store, OpenError> {
     let incarnation = incarnation.max(existing.report().incarnation).saturating_add(1);
     building.store(Options { evicts: false, ..options.clone() }, incarnation)
 }
@@ -219,10 +221,10 @@ fn look_at(directory: &Path, existing: &mut Reading, merge: bool) -> Result<(), 
     if merge {
         return Ok(());
     }
-    let sessions = existing.state().queues().filter(|(_, queue)| outward::client_id(queue).is_some()).count() as u64;
+    let sessions = existing.state().queues().filter(|(_, queue)| export::client_id(queue).is_some()).count() as u64;
     let mut queues = 0;
     let mut says_something = false;
-    for (queue, nonsense) in queue_outward::queues(existing.state()) {
+    for (queue, nonsense) in queue_export::queues(existing.state()) {
         queues += 1;
         says_something |= queue.says_something() || nonsense > 0;
     }
@@ -245,31 +247,31 @@ fn look_at(directory: &Path, existing: &mut Reading, merge: bool) -> Result<(), 
 fn take(
     line: Line<'_>,
     there: &Queues,
-    inward: &mut Inward,
-    import: &mut LogImport,
-) -> Result<Result<(), Wrong>, DumpError> {
-    logs::write(import, matches!(line, Line::Log(_)))?;
+    importer: &mut Importer,
+    log_import: &mut LogImport,
+) -> Result<Result<(), LineError>, DumpError> {
+    logs::write(log_import, matches!(line, Line::Log(_)))?;
     Ok(match line {
-        Line::Session(session) => inward.session(&session),
+        Line::Session(session) => importer.session(&session),
         Line::Queue(queue) => {
             let there = there.get(&queue.name);
-            let checked = inward.check_queue(&queue, there);
+            let checked = importer.check_queue(&queue, there);
             if checked.is_ok() {
-                inward.queue(&queue, there)?;
+                importer.queue(&queue, there)?;
             }
             checked
         }
         Line::Table(table) => {
-            let checked = inward.check_table(&table);
+            let checked = importer.check_table(&table);
             if checked.is_ok() {
-                inward.table(&table)?;
+                importer.table(&table)?;
             }
             checked
         }
-        Line::Message(message) => inward.message(&message),
-        Line::Row(row) => inward.row(&row),
-        Line::Log(log) => logs::begin(import, log),
-        Line::Record(record) => logs::add(import, &record),
+        Line::Message(message) => importer.message(&message),
+        Line::Row(row) => importer.row(&row),
+        Line::Log(log) => logs::begin(log_import, log),
+        Line::Record(record) => logs::add(log_import, &record),
         Line::PrimerDump(_) | Line::End(_) => Ok(()),
     })
 }

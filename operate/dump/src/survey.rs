@@ -4,13 +4,13 @@ use std::{collections::HashMap, path::Path};
 
 use primer::internal::{
     frontend::FoundRows,
-    journal::{FileFigures, OpenError, QueueId, RETAINED, Reading, StoreState, queues},
     log::FoundBatches,
+    storage::{FileStats, OpenError, QueueId, RETAINED, Reading, StoreState, queues},
 };
 use primer_broker::schema;
 use serde::Serialize;
 
-use super::{DumpError, deadlines::Deadlines, format::Destination, keyed, outward, queue_outward, tables};
+use super::{DumpError, deadlines::Deadlines, export, format::Destination, keyed, queue_export, tables};
 
 /// Figures of a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -147,7 +147,7 @@ pub fn survey(
             return;
         }
         let name = || name_of(state, stored.queue);
-        let to = outward::destination(state, &stored, deadlines);
+        let to = export::destination(state, &stored, deadlines);
         let topic = schema::parts(stored.content, 0).map(|parts| parts.topic);
         let (Some(to), Some(topic)) = (to, topic) else {
             survey.records_damaged += 1;
@@ -192,8 +192,8 @@ fn name_of(state: &StoreState, id: QueueId) -> String {
     let Some(queue) = state.queue(id) else { return String::new() };
     match &*queue.name {
         RETAINED => "retained".to_owned(),
-        [queues::QUEUE, ..] => format!("queue {}", queue_outward::name(queue).unwrap_or("?")),
-        _ => format!("session {}", outward::client_id(queue).unwrap_or("?")),
+        [queues::QUEUE, ..] => format!("queue {}", queue_export::name(queue).unwrap_or("?")),
+        _ => format!("session {}", export::client_id(queue).unwrap_or("?")),
     }
 }
 
@@ -206,7 +206,7 @@ fn largest_tables(mut all: Vec<Table>, tables_max: usize, by_entries: bool) -> V
 
 impl Survey {
     fn take_sessions(&mut self, state: &StoreState) {
-        for (_, queue) in state.queues().filter(|(_, queue)| outward::client_id(queue).is_some()) {
+        for (_, queue) in state.queues().filter(|(_, queue)| export::client_id(queue).is_some()) {
             self.sessions += 1;
             self.in_flight += queue.leases.len() as u64;
             let filters = queue.entries.iter().filter(|(key, _)| key.first() == Some(&schema::FILTER));
@@ -217,7 +217,7 @@ impl Survey {
     /// Collects the named queues, with and without messages.
     fn take_queues(&mut self, state: &StoreState) -> HashMap<QueueId, Queue> {
         let mut found: HashMap<QueueId, Queue> = HashMap::new();
-        for (id, _) in state.queues().filter(|(_, queue)| queue_outward::name(queue).is_some()) {
+        for (id, _) in state.queues().filter(|(_, queue)| queue_export::name(queue).is_some()) {
             self.named_queues += 1;
             found.insert(id, Queue { name: name_of(state, id), groups: Some(0), ..Queue::default() });
         }
@@ -266,7 +266,7 @@ impl Survey {
         self.messages = report.messages.saturating_sub(row_records);
         self.files_damaged = report.files_damaged();
         self.records_damaged += report.damaged;
-        for FileFigures { name, bytes, live_bytes, live_records, .. } in reading.files() {
+        for FileStats { name, bytes, live_bytes, live_records, .. } in reading.files() {
             self.file_bytes += bytes;
             self.live_bytes += live_bytes;
             self.files.push(File { name, bytes, live_bytes, live_records });

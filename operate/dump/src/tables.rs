@@ -5,7 +5,7 @@ use std::{borrow::Cow, collections::HashSet};
 use primer::{
     internal::{
         frontend::QUEUE_DEFINITIONS,
-        journal::{Change, QueueState, StoreState, read_table_name, table_name},
+        storage::{Change, QueueState, StoreState, read_table_name, table_name},
     },
     limits::{TABLE_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
 };
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     DumpError, Redact,
     format::Base64,
-    inward::{Inward, Wrong, wrong},
+    import::{Importer, LineError, line_error},
 };
 
 /// A table. The largest table fits on a single line of about 12 MB.
@@ -113,40 +113,40 @@ fn table_of(queue: &QueueState) -> Option<(Table<'_>, u64)> {
             Ok(key) if check_entry(name, key, value).is_ok() => {
                 table.entries.push(Entry { key: Cow::Borrowed(key), value: Base64(Cow::Borrowed(value)) });
             }
-            _ if key.first() == Some(&primer::internal::journal::TABLE_STAMP) => {}
+            _ if key.first() == Some(&primer::internal::storage::TABLE_STAMP) => {}
             _ => left_out += 1,
         }
     }
     Some((table, left_out))
 }
 
-impl Inward {
+impl Importer {
     pub(super) fn has_table(&self, name: &str) -> bool {
         self.tables.contains(name)
     }
 
     /// Checks the limits of a table, and that its name and keys are unique.
-    pub(super) fn check_table(&self, table: &Table<'_>) -> Result<(), Wrong> {
+    pub(super) fn check_table(&self, table: &Table<'_>) -> Result<(), LineError> {
         const ONCE: &str = "a name of 255 bytes at most, once in a dump";
         let name = &*table.name;
         if name.len() > TABLE_NAME_BYTES_MAX {
-            return Err(wrong(format!("a table with a name of {} bytes", name.len()), ONCE));
+            return Err(line_error(format!("a table with a name of {} bytes", name.len()), ONCE));
         }
         if self.has_table(name) {
-            return Err(wrong(format!("the table {name:?} was there before"), ONCE));
+            return Err(line_error(format!("the table {name:?} was there before"), ONCE));
         }
         let mut keys: HashSet<&str> = HashSet::with_capacity(table.entries.len());
         for Entry { key, value } in &table.entries {
             check_entry(name, key, &value.0)?;
             if !keys.insert(key) {
                 let says = format!("the key {key:?} of the table {name:?} was there before");
-                return Err(wrong(says, "a key, once in a table"));
+                return Err(line_error(says, "a key, once in a table"));
             }
         }
         let bytes = table.bytes();
         if bytes > TABLE_BYTES_MAX {
             let says = format!("the table {name:?} has {bytes} bytes");
-            return Err(wrong(says, "8,388,608 at most, keys and values together"));
+            return Err(line_error(says, "8,388,608 at most, keys and values together"));
         }
         Ok(())
     }
@@ -163,13 +163,13 @@ impl Inward {
     }
 }
 
-fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), Wrong> {
+fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), LineError> {
     if key.is_empty() || key.len() > TABLE_KEY_BYTES_MAX {
-        return Err(wrong(format!("the table {table:?} has a key of {} bytes", key.len()), "1 to 1,024 bytes"));
+        return Err(line_error(format!("the table {table:?} has a key of {} bytes", key.len()), "1 to 1,024 bytes"));
     }
     if value.len() > TABLE_VALUE_BYTES_MAX {
         let says = format!("the value of {key:?} in the table {table:?} has {} bytes", value.len());
-        return Err(wrong(says, "524,288 at most"));
+        return Err(line_error(says, "524,288 at most"));
     }
     Ok(())
 }
@@ -201,9 +201,9 @@ mod tests {
         for (key, value, expected) in
             [(long(TABLE_KEY_BYTES_MAX + 1), &[][..], "1,024"), (long(0), &[], "1 "), (long(1), &value, "524,288")]
         {
-            assert!(check_entry("t", &key, value).is_err_and(|wrong| wrong.expected.contains(expected)));
+            assert!(check_entry("t", &key, value).is_err_and(|line_error| line_error.expected.contains(expected)));
         }
-        let figures = [TABLE_NAME_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_VALUE_BYTES_MAX, TABLE_BYTES_MAX];
-        assert_eq!(figures, [255, 1_024, 524_288, 8_388_608]);
+        let stats = [TABLE_NAME_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_VALUE_BYTES_MAX, TABLE_BYTES_MAX];
+        assert_eq!(stats, [255, 1_024, 524_288, 8_388_608]);
     }
 }

@@ -10,13 +10,13 @@ use std::{
     path::Path,
 };
 
-use primer::internal::journal::Intervals;
+use primer::internal::storage::Intervals;
 
 use super::{
     DumpError,
     format::{Destination, Header, Line, Message},
+    gzip::open_file,
     lines::Lines,
-    pack::open_file,
     queue_lines::Queue,
 };
 

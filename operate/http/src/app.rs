@@ -17,7 +17,7 @@ use primer::{
 };
 use primer_broker::{
     access::Credential,
-    admin::console::{Console, WebEntrance},
+    admin::console::{Console, WebListener},
 };
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
@@ -35,7 +35,7 @@ pub(crate) type AppState = State<Arc<App>>;
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) console: Console,
-    pub(crate) entrance: WebEntrance,
+    pub(crate) entrance: WebListener,
     pub(crate) address: SocketAddr,
     pub(crate) host_name: String,
     pub(crate) start_unix_ms: u64,
@@ -59,7 +59,7 @@ pub(crate) struct App {
 }
 
 impl App {
-    pub(crate) fn new(console: Console, entrance: WebEntrance, address: SocketAddr, policy: Policy) -> Self {
+    pub(crate) fn new(console: Console, entrance: WebListener, address: SocketAddr, policy: Policy) -> Self {
         let [publishes, bodies, changes, views, walks] =
             [PUBLISHES_MAX, 0, CONNECTIONS_MAX, LIVE_VIEWS_MAX, 1].map(|permits| Arc::new(Semaphore::new(permits)));
         Self {

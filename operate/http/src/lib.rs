@@ -21,7 +21,7 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use futures_util::future::OptionFuture;
 use primer_broker::{
-    admin::console::{Console, WebEntrance},
+    admin::console::{Console, WebListener},
     transport::TlsError,
 };
 use tokio::{
@@ -66,7 +66,7 @@ impl Admin {
     /// # Errors
     /// The address or the certificate cannot be used.
     pub fn start(console: Console, options: Options, policy: Policy) -> Result<Self, StartError> {
-        let entrance = WebEntrance::new(&console, options.bind, options.tls)?;
+        let entrance = WebListener::new(&console, options.bind, options.tls)?;
         let bound = entrance.bind().and_then(|socket| Ok((socket.local_addr()?, socket)));
         let (address, socket) = bound.map_err(|error| StartError::Bind(options.bind, error))?;
         let app = Arc::new(App::new(console, entrance, address, policy));

@@ -4,7 +4,7 @@ use divan::{Bencher, counter::ItemsCount};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
     queue::{Content, Credit, Event, GroupId, GroupOptions, Mode, Order, Overflow, Queue, Receipt, Terms, Verdict},
-    shares::PartyId,
+    shares::TenantId,
 };
 
 const TERMS: Terms = Terms {
@@ -37,8 +37,8 @@ impl Content for Letter {
     fn key(&self) -> Option<u64> {
         self.key
     }
-    fn party(&self) -> PartyId {
-        PartyId::NOBODY
+    fn tenant(&self) -> TenantId {
+        TenantId::NOBODY
     }
     fn is_void(&self) -> bool {
         false

@@ -86,5 +86,5 @@ pub const REST_LEASES_MAX: u64 = 16;
 /// messages that pile up at a consumer that hangs.
 pub const SILENCES_MAX: u32 = 256;
 
-/// Multiple of the free room that one party may hold. A party alone thus leaves a fifth of the room to the others.
+/// Multiple of the free room that one tenant may hold. A tenant alone thus leaves a fifth of the room to the others.
 pub const SHARE_FACTOR: usize = 4;

@@ -43,13 +43,13 @@ use std::ops::Range;
 
 pub use self::{
     dedupe::{Dedupe, id_of_user},
-    event::{Counts, Death, EndReason, Event},
-    group::{GroupFigures, GroupOptions, Idle, Mode, Order},
+    event::{Counts, DeadLetterReason, EndReason, Event},
+    group::{GroupOptions, GroupStats, Idle, Mode, Order},
     occupancy::{Occupancy, Usage},
     options::{Overflow, Role, Terms},
-    peek::{Peeked, Standing},
+    peek::{DeliveryState, Peeked},
     verdict::{Attempts, Verdict},
-    window::{Credit, LeaseId, Loan, Others, Window},
+    window::{Assignment, Credit, LeaseId, OtherConsumers, Window},
 };
 use self::{delays::Waiting, dispatcher::Dispatcher, group::ConsumerGroup, priority_list::Slot, tracker::Tracker};
 pub use crate::backlog::{Left, Position, Stub};
@@ -57,7 +57,7 @@ use crate::{
     backlog::Span,
     commit::{Accepted, Refused},
     limits::PEEK_MAX,
-    shares::PartyId,
+    shares::TenantId,
     time::SteadyTime,
 };
 
@@ -70,7 +70,7 @@ pub trait Content: Clone {
     /// Returns the hash of the ordering key. Two keys with the same hash wait for each other, which is harmless.
     fn key(&self) -> Option<u64>;
     /// Returns the user in whose share of the queue the message counts.
-    fn party(&self) -> PartyId;
+    fn tenant(&self) -> TenantId;
     /// Returns true if the store refused the message after the push. Such a message counts as never pushed.
     fn is_void(&self) -> bool;
     /// Returns the store's reference to the message and the stored length in bytes; `None` until the message is stored.
@@ -186,7 +186,7 @@ impl<T: Content> Queue<T> {
         let fits = match overflow {
             // In a queue that trims, the reserve for other users would cost old messages.
             Overflow::Reject if self.may_evict() && !self.has_room(cost) => false,
-            Overflow::Reject => self.admits(now_ms, item.party(), 1, cost),
+            Overflow::Reject => self.admits(now_ms, item.tenant(), 1, cost),
             _ => self.has_room(cost) || self.is_trimmed_elsewhere(cost) || self.make_room(overflow, now_ms, cost),
         };
         if !fits {
@@ -219,14 +219,14 @@ impl<T: Content> Queue<T> {
         Position(position)
     }
 
-    /// Returns true if `messages` messages of a party, with `cost` bytes together, fit without trimming. Removes
+    /// Returns true if `messages` messages of a tenant, with `cost` bytes together, fit without trimming. Removes
     /// expired messages first. What another user has above four fifths of the queue does not count, so that a user
     /// alone can fill the queue, and still cannot keep the others out.
-    pub fn admits(&mut self, now_ms: u64, party: PartyId, messages: usize, cost: usize) -> bool {
+    pub fn admits(&mut self, now_ms: u64, tenant: TenantId, messages: usize, cost: usize) -> bool {
         if !self.has_room(cost) {
             self.expire(now_ms);
         }
-        self.occupancy().admits(&self.terms, party, messages, cost) && !self.is_full_at_leader(party, messages, cost)
+        self.occupancy().admits(&self.terms, tenant, messages, cost) && !self.is_full_at_leader(tenant, messages, cost)
     }
 
     /// Counts a message that was refused without a push.
@@ -464,11 +464,11 @@ impl<T: Content> Queue<T> {
         self.tracker.groups.by_slot().map(|(slot, group)| (GroupId(slot as u8), &*group.name, group.options))
     }
 
-    /// Returns the figures of a group.
+    /// Returns the statistics of a group.
     #[must_use]
-    pub fn group_figures(&self, group: GroupId) -> GroupFigures {
-        let Some(group) = self.tracker.groups.get(usize::from(group.0)) else { return GroupFigures::default() };
-        GroupFigures {
+    pub fn group_stats(&self, group: GroupId) -> GroupStats {
+        let Some(group) = self.tracker.groups.get(usize::from(group.0)) else { return GroupStats::default() };
+        GroupStats {
             pending: group.pending,
             leased: group.leases.len(),
             waiting: group.delays.len(),
@@ -537,12 +537,12 @@ impl<T: Content> Queue<T> {
     /// Frees the credit for one message that a consumer of an at-most-once group has taken.
     pub fn taken(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
         let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) else { return };
-        let mut loans = group.consumer(consumer).into_iter().flat_map(|known| known.window.loans());
+        let mut assignments = group.consumer(consumer).into_iter().flat_map(|known| known.window.assignments());
         // A group that has changed its mode can have messages of both kinds.
-        let unleased = loans.find(|loan| !group.leases.contains_key(&loan.position));
-        drop(loans);
-        if let Some(loan) = unleased {
-            group.with_window(consumer, |window| window.answer(now_ms, loan.lease, Verdict::Ack));
+        let unleased = assignments.find(|assignment| !group.leases.contains_key(&assignment.position));
+        drop(assignments);
+        if let Some(assignment) = unleased {
+            group.with_window(consumer, |window| window.answer(now_ms, assignment.lease, Verdict::Ack));
         }
     }
 
@@ -556,8 +556,8 @@ impl<T: Content> Queue<T> {
         let slot = usize::from(group.0);
         let Some(known) = self.tracker.groups.get_mut(slot) else { return Err(Stale) };
         let answered = known.with_window(consumer, |window| window.answer(now_ms, lease, verdict));
-        if let Some(loan) = answered.flatten() {
-            self.end_loan(slot, now_ms, loan, verdict);
+        if let Some(assignment) = answered.flatten() {
+            self.end_assignment(slot, now_ms, assignment, verdict);
             return Ok(());
         }
         let is_elsewhere = known.leases.get(&position).is_some_and(|other| other.consumer != consumer);
@@ -583,8 +583,8 @@ impl<T: Content> Queue<T> {
     pub fn release_all(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
         let Some(known) = self.tracker.groups.get_mut(usize::from(group.0)) else { return };
         let emptied = known.with_window(consumer, |window| std::mem::replace(window, Window::new(Credit::default())));
-        for loan in emptied.iter().flat_map(Window::loans) {
-            self.end_loan(usize::from(group.0), now_ms, loan, Verdict::Release);
+        for assignment in emptied.iter().flat_map(Window::assignments) {
+            self.end_assignment(usize::from(group.0), now_ms, assignment, Verdict::Release);
         }
     }
 
@@ -594,24 +594,24 @@ impl<T: Content> Queue<T> {
         let Some(known) = self.tracker.groups.get_mut(slot) else { return };
         let Some(window) = known.drop_consumer(consumer) else { return };
         known.orphan(consumer);
-        for (loan, verdict) in window.close() {
-            self.end_loan(slot, now_ms, loan, verdict);
+        for (assignment, verdict) in window.close() {
+            self.end_assignment(slot, now_ms, assignment, verdict);
         }
     }
 
     /// Ends the leases that have expired.
     fn end_leases(&mut self, slot: usize, now_ms: u64) {
         let Some(group) = self.tracker.groups.get_mut(slot) else { return };
-        let others = Others {
+        let others = OtherConsumers {
             has_consumers: group.consumers.len() > 1,
             has_messages: group.pending > group.leases.len() + group.delays.len(),
         };
-        for (loan, verdict) in group.expire(now_ms, others) {
+        for (assignment, verdict) in group.expire(now_ms, others) {
             let verdict = match verdict {
                 Verdict::Nack { delay_ms } => Verdict::Nack { delay_ms: delay_ms.max(self.terms.retry_delay_ms) },
                 other => other,
             };
-            self.end_loan(slot, now_ms, loan, verdict);
+            self.end_assignment(slot, now_ms, assignment, verdict);
         }
     }
 
@@ -630,15 +630,17 @@ impl<T: Content> Queue<T> {
     }
 
     /// Finishes a message that has left a consumer's window, gives it up, or schedules its next delivery.
-    fn end_loan(&mut self, slot: usize, now_ms: u64, loan: Loan, verdict: Verdict) {
-        let Loan { position, attempts, .. } = loan;
+    fn end_assignment(&mut self, slot: usize, now_ms: u64, assignment: Assignment, verdict: Verdict) {
+        let Assignment { position, attempts, .. } = assignment;
         let Some(group) = self.tracker.groups.get_mut(slot) else { return };
         let Some(lease) = group.leases.remove(&position) else { return }; // an at-most-once message has no lease
         let attempts = attempts.after(verdict);
         let fate = match verdict {
             Verdict::Ack => Some(EndReason::Acked),
-            Verdict::Reject => Some(EndReason::Dead(Death::Rejected)),
-            _ => attempts.is_used_up(self.terms.deliveries_max).then_some(EndReason::Dead(Death::Deliveries)),
+            Verdict::Reject => Some(EndReason::Dead(DeadLetterReason::Rejected)),
+            _ => {
+                attempts.is_used_up(self.terms.deliveries_max).then_some(EndReason::Dead(DeadLetterReason::Deliveries))
+            }
         };
         if let Some(fate) = fate {
             self.tracker.finish(slot, position, fate, attempts.failed);
@@ -677,7 +679,7 @@ impl<T: Content> Queue<T> {
 
     /// Trims a tenth of the messages as at the high watermark, because the node is short of memory or disk.
     pub fn thin_out(&mut self) {
-        let greedy = self.tracker.messages.largest_party();
+        let greedy = self.tracker.messages.largest_tenant();
         let len_wanted = self.tracker.messages.len - self.tracker.messages.len.div_ceil(10);
         self.tracker.trim(EndReason::Trimmed, greedy, |messages, _| messages.len.saturating_sub(len_wanted) as u64);
     }
@@ -716,10 +718,10 @@ impl<T: Content> Queue<T> {
         self.tracker.messages.occupancy(&self.terms)
     }
 
-    /// Returns true if a party other than this one holds more than four fifths of the messages or of their bytes.
+    /// Returns true if a tenant other than this one holds more than four fifths of the messages or of their bytes.
     #[must_use]
-    pub fn is_filled_by_another(&self, party: PartyId) -> bool {
-        self.tracker.messages.is_filled_by_another(party)
+    pub fn is_filled_by_another(&self, tenant: TenantId) -> bool {
+        self.tracker.messages.is_filled_by_another(tenant)
     }
 
     /// Returns true if messages can be dropped to make room on the disk. A queue that rejects new messages keeps
@@ -752,10 +754,10 @@ impl<T: Content> Queue<T> {
             return self.has_room(cost);
         }
         let terms = &self.terms;
-        if let Some(greedy) = self.tracker.messages.greedy_party(terms, cost) {
+        if let Some(greedy) = self.tracker.messages.greedy_tenant(terms, cost) {
             self.tracker.trim(fate, Some(greedy), |messages, each| {
-                // In small steps, because the party may lose its lead before the queue reaches the low watermark.
-                let step = if messages.greedy_party(terms, cost) == Some(greedy) {
+                // In small steps, because the tenant may lose its lead before the queue reaches the low watermark.
+                let step = if messages.greedy_tenant(terms, cost) == Some(greedy) {
                     1 + messages.len as u64 / 1_024
                 } else {
                     0
@@ -897,10 +899,10 @@ impl<T: Content> Queue<T> {
         priority: u8,
         due_ms: Option<u64>,
         span: Span,
-        party: PartyId,
+        tenant: TenantId,
         wants: impl Fn(GroupId) -> bool,
     ) -> bool {
-        self.tracker.restore(priority, due_ms, span, party, wants)
+        self.tracker.restore(priority, due_ms, span, tenant, wants)
     }
 
     /// Restores the state of an idle group after a restart.
@@ -1078,8 +1080,8 @@ impl<T: Content> Queue<T> {
         self.role == Role::Follower && cost as u64 <= self.terms.bytes_max
     }
 
-    fn is_full_at_leader(&self, party: PartyId, messages: usize, cost: usize) -> bool {
-        self.occupancy_at_leader.as_ref().is_some_and(|there| !there.admits(&self.terms, party, messages, cost))
+    fn is_full_at_leader(&self, tenant: TenantId, messages: usize, cost: usize) -> bool {
+        self.occupancy_at_leader.as_ref().is_some_and(|there| !there.admits(&self.terms, tenant, messages, cost))
     }
 }
 
@@ -1104,9 +1106,9 @@ impl<T: Content> Queue<T> {
             });
             let nearest = nearest.min_by_key(|(position, ..)| position.abs_diff(from));
             let Some((position, priority, entry)) = nearest else { break };
-            let standing = self.standing(position);
+            let state = self.state(position);
             let left = entry.left(position);
-            seen.extend(left.map(|left| Peeked { position: Position(position), priority, left, standing }));
+            seen.extend(left.map(|left| Peeked { position: Position(position), priority, left, state }));
             next = if is_backward { position.checked_sub(1) } else { Some(position + 1) };
         }
         seen
@@ -1118,11 +1120,11 @@ impl<T: Content> Queue<T> {
         self.tracker.messages.first_item()
     }
 
-    fn standing(&self, position: u64) -> Standing {
+    fn state(&self, position: u64) -> DeliveryState {
         if self.tracker.is_leased(position) {
-            return Standing::Leased;
+            return DeliveryState::Leased;
         }
-        self.tracker.messages.due.get(&position).map_or(Standing::Ready, |due_ms| Standing::Waiting(*due_ms))
+        self.tracker.messages.due.get(&position).map_or(DeliveryState::Ready, |due_ms| DeliveryState::Waiting(*due_ms))
     }
 }
 

@@ -1,7 +1,7 @@
-//! State and figures of queues, groups, browsed pages and the members of a cluster.
+//! State and statistics of queues, groups, browsed pages and the members of a cluster.
 
 #[doc(inline)]
-pub use primer_core::queue::{Counts, GroupFigures, Position, Standing};
+pub use primer_core::queue::{Counts, DeliveryState, GroupStats, Position};
 
 pub use crate::{
     message::item::Sent,

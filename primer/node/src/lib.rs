@@ -57,7 +57,7 @@ pub use self::store::{Options as StoreOptions, Sync as StoreSync};
 pub use self::tls::Secret;
 pub use self::{
     builder::Builder,
-    definition::{Copies, Definition, Full, GroupDefinition, Keeping, KeyOf},
+    definition::{Copies, Definition, Durability, Full, GroupDefinition, KeyOf},
     log::{Log, LogDefinition, Start},
     message::Message,
     node::{

@@ -17,7 +17,7 @@ use crate::{
     clock::Clock,
     cluster::{Channels, Cluster, saved_rows::SavedRows},
     drops::Drops,
-    store::{DiskError, Journal},
+    store::{DiskError, NodeStorage},
 };
 
 /// Clock, memory budget, store and cluster of a node.
@@ -28,7 +28,7 @@ pub(crate) struct Services {
     pub(crate) clock: Clock,
     pub(crate) budget: Arc<Budget>,
     pub(crate) drops: Arc<Drops>,
-    journal: OnceLock<Journal>,
+    storage: OnceLock<NodeStorage>,
     runtime: OnceLock<tokio::runtime::Handle>,
     cluster: OnceLock<Cluster>,
     pub(crate) saved_rows: Mutex<SavedRows>,
@@ -54,7 +54,7 @@ impl Services {
             clock: Clock::start(),
             budget: Arc::new(Budget::new(memory_bytes_max)),
             drops: Arc::default(),
-            journal: OnceLock::new(),
+            storage: OnceLock::new(),
             runtime: OnceLock::new(),
             cluster: OnceLock::new(),
             saved_rows: Mutex::default(),
@@ -69,13 +69,13 @@ impl Services {
         Handle { part: Arc::clone(part), node: self.node.upgrade() }
     }
 
-    pub(crate) fn journal(&self) -> Option<&Journal> {
-        self.journal.get()
+    pub(crate) fn storage(&self) -> Option<&NodeStorage> {
+        self.storage.get()
     }
 
-    pub(crate) fn keep_in(&self, journal: Journal) {
+    pub(crate) fn keep_in(&self, storage: NodeStorage) {
         // Only the first call has an effect.
-        let _ = self.journal.set(journal);
+        let _ = self.storage.set(storage);
     }
 
     /// Returns the runtime of the host program once the node is running.
@@ -114,8 +114,8 @@ impl Services {
 
     /// Waits until all changes so far are durable.
     pub(crate) async fn sync(&self) -> Result<(), DiskError> {
-        let Some(journal) = self.journal() else { return Ok(()) };
-        journal.store().durable(journal.store().flush()).await
+        let Some(storage) = self.storage() else { return Ok(()) };
+        storage.store().durable(storage.store().flush()).await
     }
 
     pub(crate) fn set_stopping(&self) {

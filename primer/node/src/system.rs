@@ -19,7 +19,9 @@ use std::{
 
 use foldhash::SharedSeed;
 pub use foldhash::quality::SeedableRandomState as HashState;
-use primer_storage::{Disk, Loader, OpenError, Opened, Options, Outliner, Report, Shown, Store, StoreState, Writer};
+use primer_storage::{
+    Disk, Loader, MetaReader, OpenError, Opened, Options, Report, ScanItem, Store, StoreState, Writer,
+};
 use tokio::{
     runtime::Handle,
     task::{JoinError, JoinHandle},
@@ -146,13 +148,13 @@ fn spawn_erased(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHa
 pub(crate) fn open_store(
     disk: Arc<dyn Disk>,
     options: Options,
-    outliner: Outliner,
-    visit: &mut dyn FnMut(&StoreState, Shown<'_>),
+    meta_reader: MetaReader,
+    visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
 ) -> Result<(Store, StoreState, Report), OpenError> {
-    let Some(system) = simulated() else { return Store::open(disk, options, Some(outliner), visit) };
+    let Some(system) = simulated() else { return Store::open(disk, options, Some(meta_reader), visit) };
     let now = tokio::time::Instant::now().into_std();
     let Opened { store, writer, loader, state, report } =
-        Store::open_without_threads(disk, options, now, Some(outliner), visit)?;
+        Store::open_without_threads(disk, options, now, Some(meta_reader), visit)?;
     system.run_store(writer, loader);
     Ok((store, state, report))
 }

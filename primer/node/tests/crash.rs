@@ -15,7 +15,7 @@ use std::{
 
 use crate::sim::{Crashes, Folder, Op, Random, SimDisk, seed};
 use primer::{
-    Consumer, Definition, Delivery, Full, GroupOptions, KeyOf, Message, Mode, Node, Order, Queue, internal::journal,
+    Consumer, Definition, Delivery, Full, GroupOptions, KeyOf, Message, Mode, Node, Order, Queue, internal::storage,
 };
 
 const LONG: Duration = Duration::from_secs(10);
@@ -109,8 +109,8 @@ fn number_of(delivery: &Delivery) -> u64 {
     delivery.text().unwrap().split(' ').next().unwrap().parse().unwrap()
 }
 
-fn small() -> journal::Options {
-    journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, ..journal::Options::default() }
+fn small() -> storage::Options {
+    storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() }
 }
 
 async fn open(disk: &SimDisk) -> Node {
@@ -156,7 +156,7 @@ fn consume(node: &Node) -> (Queue, Vec<(&'static str, Consumer)>) {
 /// Acknowledges all messages that a group still has to handle, and returns them in order.
 async fn drain(queue: &Queue, name: &str) -> Vec<u64> {
     let group = queue.group(name).unwrap();
-    let pending = group.info().unwrap().figures.pending;
+    let pending = group.info().unwrap().stats.pending;
     let mut consumer = group.consume(100).unwrap();
     let mut all = Vec::new();
     while all.len() < pending {

@@ -9,9 +9,9 @@ use primer::{
     Definition, Full, GroupOptions, Message, Mode, Node, Order, Receipt,
     error::{DiskError, Refused},
     internal::{
-        frontend::{Offered, Offering},
-        journal,
-        journal::Ticket,
+        frontend::{OfferOptions, Offered},
+        storage,
+        storage::Ticket,
     },
 };
 use primer_core::{
@@ -163,7 +163,7 @@ async fn a_flush_that_is_cancelled_is_taken_up_again() {
 #[ignore = "slow"]
 async fn what_cannot_be_moved_stays_where_it_was() {
     async fn open(disk: SimDisk) -> Node {
-        let small = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, evicts: false, ..Default::default() };
+        let small = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, evicts: false, ..Default::default() };
         Node::builder().disk(Arc::new(disk)).store(small).start().await.unwrap()
     }
     let disk = SimDisk::new();
@@ -196,7 +196,10 @@ fn offer_and_forget(queue: &primer::Queue, id: &str) {
     let ticket = Arc::new(Ticket::new());
     let offered = queue
         .backend()
-        .offer(&primer_core::message::Message::new(&parts), Offering { ticket: Some(&ticket), ..Offering::default() })
+        .offer(
+            &primer_core::message::Message::new(&parts),
+            OfferOptions { ticket: Some(&ticket), ..OfferOptions::default() },
+        )
         .unwrap();
     assert!(matches!(offered, Offered::ToStore { .. }));
 }
@@ -292,7 +295,7 @@ async fn what_one_group_gives_up_stays_for_the_others() {
 #[tokio::test]
 async fn what_one_group_gives_up_at_once_is_written_for_the_others() {
     let disk = SimDisk::new();
-    let gather = journal::Options { gather: Duration::from_millis(300), ..journal::Options::default() };
+    let gather = storage::Options { gather: Duration::from_millis(300), ..storage::Options::default() };
     let node = Node::builder().disk(Arc::new(disk.clone())).store(gather).start().await.unwrap();
     let jobs = node.queue("jobs").unwrap();
     let a = jobs.group("a").unwrap();

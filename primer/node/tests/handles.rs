@@ -9,7 +9,7 @@ use std::{
 };
 
 use primer::{
-    Definition, Delivery, GroupOptions, Keeping, Mode, Node, Order, Queue,
+    Definition, Delivery, Durability, GroupOptions, Mode, Node, Order, Queue,
     error::{PushError, QueueError, Refused},
 };
 use primer_scratch::ScratchDir;
@@ -94,7 +94,7 @@ async fn pulls_by_one_handle_do_not_disturb_each_other() {
     }
     assert!(begun.elapsed() < LONG / 2, "nobody has waited to the end");
     assert_eq!(jobs.info().messages, 0);
-    assert!(group.info().unwrap().figures.consumers <= 1, "{:?}", group.info());
+    assert!(group.info().unwrap().stats.consumers <= 1, "{:?}", group.info());
 }
 
 #[tokio::test]
@@ -110,8 +110,8 @@ async fn a_pull_that_is_cancelled_gives_everything_back() {
         assert_eq!((pulled.len(), pulled[0].attempt()), (1, 1));
         Delivery::ack_all(pulled);
     }
-    let figures = group.info().unwrap().figures;
-    assert_eq!((figures.pending, figures.leased), (0, 0));
+    let stats = group.info().unwrap().stats;
+    assert_eq!((stats.pending, stats.leased), (0, 0));
 }
 
 /// Regression: a push into a deleted queue returned a receipt, but the message could never be consumed.
@@ -169,7 +169,7 @@ async fn messages_that_come_once_keep_their_order_over_the_disk() {
 async fn a_queue_that_is_told_to_be_on_the_disk_is_there() {
     let folder = ScratchDir::new("resync");
     let node = open(&folder).await;
-    let memory = Definition { sync: Keeping::Memory, ..Definition::default() };
+    let memory = Definition { sync: Durability::Memory, ..Definition::default() };
     let jobs = node.create_queue("jobs", memory.clone()).unwrap();
     let group = jobs.group("g").unwrap();
     push(&jobs, ["before"]).await;
@@ -339,7 +339,7 @@ async fn coming_and_going_leaves_nothing_behind() {
     }
     let info = jobs.info();
     assert_eq!((info.messages, info.groups.len(), node.queues(None, 10).len()), (1, 1, 1));
-    assert_eq!(stays.info().unwrap().figures.pending, 1);
+    assert_eq!(stays.info().unwrap().stats.pending, 1);
 }
 
 /// Errors must not mention brokers or clauses of a protocol specification, which users of embedded queues do not know.

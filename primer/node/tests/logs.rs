@@ -6,10 +6,10 @@ use std::{sync::Arc, time::Duration};
 
 use crate::sim::{Crashes, Error, Fault, SimDisk, What};
 use primer::{
-    Keeping, Log, LogDefinition, Message, Node, Start, error::LeaseOver, internal::journal::Disk, log::LogError,
+    Durability, Log, LogDefinition, Message, Node, Start, error::LeaseOver, internal::storage::Disk, log::LogError,
 };
 
-async fn open(disk: &SimDisk, sync: Keeping) -> (Node, Log) {
+async fn open(disk: &SimDisk, sync: Durability) -> (Node, Log) {
     let node = Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap();
     let log =
         node.create_log("l", LogDefinition { max_bytes: 32 << 10, sync, ..LogDefinition::default() }).await.unwrap();
@@ -35,7 +35,7 @@ async fn count(log: &Log) -> u64 {
 #[ignore = "slow"]
 async fn a_power_cut_at_any_step_of_a_move_loses_no_acknowledged_record() {
     let disk = SimDisk::new().record();
-    let (node, log) = open(&disk, Keeping::Batch).await;
+    let (node, log) = open(&disk, Durability::Batch).await;
     let mut acknowledged_at = Vec::new();
     for number in 0..60 {
         assert_eq!(log.append(message(number)).await, Ok(number));
@@ -46,7 +46,7 @@ async fn a_power_cut_at_any_step_of_a_move_loses_no_acknowledged_record() {
     let mut crashes = Crashes::default();
     for (step, op) in disk.log().iter().enumerate() {
         crashes.pass(op);
-        let (node, log) = open(&SimDisk::of(crashes.cut(crate::sim::seed(step as u64 % 7))), Keeping::Batch).await;
+        let (node, log) = open(&SimDisk::of(crashes.cut(crate::sim::seed(step as u64 % 7))), Durability::Batch).await;
         let acknowledged = acknowledged_at.partition_point(|at| *at <= step + 1) as u64;
         assert_eq!(log.append(message(acknowledged)).await, Ok(acknowledged), "step {step}");
         assert_eq!(count(&log).await, acknowledged + 1, "step {step}");
@@ -57,7 +57,7 @@ async fn a_power_cut_at_any_step_of_a_move_loses_no_acknowledged_record() {
 #[tokio::test]
 async fn a_failing_disk_refuses_appends_and_deletes_nothing() {
     let disk = SimDisk::new();
-    let (node, log) = open(&disk, Keeping::Batch).await;
+    let (node, log) = open(&disk, Durability::Batch).await;
     for (round, what, error) in [(0, What::Write, Error::NoSpace), (1, What::Sync, Error::Eio)] {
         let next = round * 21 + 20;
         log.append_all(&(next - 20..next).map(message).collect::<Vec<_>>()).await;
@@ -72,14 +72,14 @@ async fn a_failing_disk_refuses_appends_and_deletes_nothing() {
         };
         tokio::time::timeout(Duration::from_secs(30), again).await.unwrap();
     }
-    assert_eq!(count(&open(&SimDisk::of(disk.snapshot()), Keeping::Batch).await.1).await, 42);
+    assert_eq!(count(&open(&SimDisk::of(disk.snapshot()), Durability::Batch).await.1).await, 42);
     node.shutdown(Duration::ZERO).await;
 }
 
 #[tokio::test]
 async fn a_stop_writes_lazy_appends_and_acknowledgements() {
     let disk = SimDisk::new();
-    let (node, log) = open(&disk, Keeping::Background).await;
+    let (node, log) = open(&disk, Durability::Background).await;
     let mut consumer = log.group("g").consume(10).unwrap();
     for number in 0..3 {
         node.publish(message(number).topic("$log/l")).await.unwrap();
@@ -89,7 +89,7 @@ async fn a_stop_writes_lazy_appends_and_acknowledgements() {
     node.shutdown(Duration::from_secs(10)).await;
     assert!(log.append("late").await.is_err());
 
-    let (_node, log) = open(&disk, Keeping::Background).await;
+    let (_node, log) = open(&disk, Durability::Background).await;
     assert_eq!((log.sync().await, log.group("g").consume(1).unwrap().next().await.unwrap().offset), (Ok(4), 3));
     log.trim(Start::Offset(2)).await.unwrap();
     let mut reader = log.follow(Start::Offset(0)).await.unwrap();
@@ -99,7 +99,7 @@ async fn a_stop_writes_lazy_appends_and_acknowledgements() {
 
 #[tokio::test]
 async fn a_consumer_takes_bounded_batches_and_learns_that_its_group_is_gone() {
-    let (node, log) = open(&SimDisk::new(), Keeping::Batch).await;
+    let (node, log) = open(&SimDisk::new(), Durability::Batch).await;
     log.append_all(&[Message::new("1").key("k"), "2".into(), "3".into(), "4".into()]).await;
     let mut consumer = log.group("g").consume(10).unwrap();
     let first = consumer.next().await.unwrap();

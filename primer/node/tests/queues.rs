@@ -8,7 +8,7 @@ use primer::{
     Browse, BrowseFrom, ConsumeOptions, Definition, Delivery, Full, GroupOptions, KeyOf, Message, Mode, Node, Order,
     Queue,
     error::{CallError, PushError, Refused},
-    info::Standing,
+    info::DeliveryState,
 };
 
 const SOON: Duration = Duration::from_millis(60);
@@ -266,7 +266,7 @@ async fn browsing_changes_nothing_and_finds() {
     }
     let numbers: Vec<u8> = all.iter().map(|seen| seen.envelope.text().unwrap().parse().unwrap()).collect();
     assert_eq!(numbers, (0..25).collect::<Vec<u8>>());
-    assert_eq!(all.iter().filter(|seen| seen.standing == Standing::Leased).count(), 1);
+    assert_eq!(all.iter().filter(|seen| seen.state == DeliveryState::Leased).count(), 1);
     let newest = jobs.browse(&Browse { from: BrowseFrom::Newest, messages_max: 2, ..Browse::default() }).await;
     let newest: Vec<_> = newest.messages.iter().map(|seen| seen.envelope.text().unwrap()).collect();
     assert_eq!(newest, ["24", "23"]);
@@ -356,7 +356,7 @@ async fn a_consumer_that_goes_gives_back_what_it_has_not_looked_at() {
     let keeps = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(1) };
     let group = jobs.group("default").unwrap();
     drop(group.consume_with(keeps).unwrap());
-    assert_eq!(group.info().unwrap().figures.consumers, 1);
+    assert_eq!(group.info().unwrap().stats.consumers, 1);
 }
 
 /// An at-most-once message that its consumer did not take is lost, and counted as dropped.

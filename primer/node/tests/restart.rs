@@ -5,7 +5,7 @@
 use std::{path::Path, time::Duration};
 
 use primer::{
-    Browse, BrowseFrom, Definition, Delivery, Full, GroupOptions, Keeping, Message, Mode, Node, Order, Queue,
+    Browse, BrowseFrom, Definition, Delivery, Durability, Full, GroupOptions, Message, Mode, Node, Order, Queue,
 };
 use primer_scratch::ScratchDir;
 
@@ -54,7 +54,7 @@ async fn messages_groups_and_what_they_are_done_with_are_found() {
     let node = open(&folder).await;
     let jobs = node.find_queue("jobs").expect("it was there");
     let info = jobs.info();
-    let pending: Vec<_> = info.groups.iter().map(|group| (&*group.name, group.figures.pending)).collect();
+    let pending: Vec<_> = info.groups.iter().map(|group| (&*group.name, group.stats.pending)).collect();
     assert_eq!((info.messages, pending), (5, vec![("a", 3), ("b", 5)]));
     let left = take(&jobs, "a", 3).await;
     assert_eq!((texts(&left), left[0].header("n")), (vec!["3", "4", "5"], Some("x")));
@@ -136,7 +136,7 @@ async fn dead_letters_definitions_pauses_delays_and_identifiers_last() {
         }
     }
     jobs.pause();
-    let fleeting = Definition { sync: Keeping::Memory, ..Definition::default() };
+    let fleeting = Definition { sync: Durability::Memory, ..Definition::default() };
     node.create_queue("fleeting", fleeting).unwrap().push("gone").await.unwrap();
     stop(node).await;
 

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use primer::{
     Consumer, Definition, Message, Node, Queue, Transaction,
     error::{PublishError, Refused},
-    internal::{frontend::Product, journal},
+    internal::{frontend::Product, storage},
 };
 
 use crate::sim::{Crashes, Error, Fault, Folder, Op, Random, SimDisk, What, seed};
@@ -16,7 +16,7 @@ use crate::sim::{Crashes, Error, Fault, Folder, Op, Random, SimDisk, What, seed}
 const LONG: Duration = Duration::from_secs(10);
 
 async fn open(disk: &SimDisk) -> Node {
-    let small = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, ..journal::Options::default() };
+    let small = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
     Node::builder().disk(Arc::new(disk.clone())).store(small).start().await.unwrap()
 }
 
@@ -32,7 +32,7 @@ async fn next(consumer: &mut Consumer) -> primer::Delivery {
 async fn drain(node: &Node, name: &str, group: &str) -> Vec<u64> {
     let Some(queue) = node.find_queue(name) else { return Vec::new() };
     let group = queue.group(group).unwrap();
-    let pending = group.info().unwrap().figures.pending;
+    let pending = group.info().unwrap().stats.pending;
     let mut consumer = group.consume(100).unwrap();
     let mut all = Vec::new();
     while all.len() < pending {

@@ -3,8 +3,8 @@
 pub(crate) mod deferred;
 pub(crate) mod delay;
 pub(crate) mod draft;
+pub(crate) mod latency_probe;
 pub(crate) mod moves;
 pub(crate) mod pending;
 pub(crate) mod prepared;
-pub(crate) mod promptness;
 pub(crate) mod split;

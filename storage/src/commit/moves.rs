@@ -10,7 +10,7 @@ use std::{
 
 use super::draft::Draft;
 use crate::{
-    format::change::{Change, Ended, Move, QueueId, Whereabouts, Written},
+    format::change::{Change, Ended, Location, Move, QueueId, Written},
     state::{Bodies, StoreState},
 };
 
@@ -29,7 +29,7 @@ type Key = (QueueId, Box<[u8]>);
 /// Moves of all drafts in a commit, before anything is written.
 #[derive(Debug, Default)]
 pub(crate) struct Gathered {
-    gone: Vec<(QueueId, u64, Whereabouts)>,
+    gone: Vec<(QueueId, u64, Location)>,
     /// Entries to set, or to remove if the value is `None`.
     entries: BTreeMap<Key, Option<Box<[u8]>>>,
     dropped: Vec<QueueId>,
@@ -62,18 +62,18 @@ impl Gathered {
     /// Releases messages that the same commit also moves away, so that they are not written at all. Either both
     /// steps are durable or none.
     pub(crate) fn release_within(&mut self, drafts: &[Draft]) {
-        let is_waiting = |at: &Whereabouts| matches!(at, Whereabouts::With(ticket) if ticket.written().is_none());
+        let is_waiting = |at: &Location| matches!(at, Location::With(ticket) if ticket.written().is_none());
         if !self.gone.iter().any(|(_, _, at)| is_waiting(at)) {
             return;
         }
         let tickets = drafts.iter().flat_map(|draft| &draft.entries).map(|entry| Arc::as_ptr(&entry.ticket));
         let within: HashSet<_> = tickets.collect();
         for (_, _, at) in &mut self.gone {
-            if let Whereabouts::With(ticket) = at
+            if let Location::With(ticket) = at
                 && within.contains(&Arc::as_ptr(ticket))
                 && ticket.release_unwritten()
             {
-                *at = Whereabouts::Nowhere;
+                *at = Location::Nowhere;
             }
         }
     }

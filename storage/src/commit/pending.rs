@@ -71,8 +71,8 @@ pub(crate) struct Pending {
     pub(crate) waker: Option<Waker>,
     /// Number of messages that wakes the writer during a commit delay; 0 at all other times.
     pub(crate) wake_at: usize,
-    /// True if errands wait for the writer.
-    pub(crate) has_errands: bool,
+    /// True if jobs wait for the writer.
+    pub(crate) has_jobs: bool,
     pub(crate) is_closed: bool,
     /// True once the writer has stopped.
     pub(crate) is_stopped: bool,

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     format::{
-        change::{Change, Ended, QueueId, Whereabouts, Written},
+        change::{Change, Ended, Location, QueueId, Written},
         cost::row_cost,
         message,
         record::{Kind, Numbered, Seal},
@@ -155,7 +155,7 @@ impl Prepared {
                 }
                 Change::Remove { queue, key } => Written::Remove { queue: *queue, key },
                 Change::Gone { queue, position, floor, at } => {
-                    if let Whereabouts::With(ticket) = at {
+                    if let Location::With(ticket) = at {
                         self.unreleased.extend(ticket.written().is_none().then(|| Arc::clone(ticket)));
                     }
                     raise(&mut floors, *queue, *floor);
@@ -246,7 +246,7 @@ impl Prepared {
         }
         for Ended { queue, positions, at } in &self.moves.ended {
             ledger.remove(*queue, positions.clone(), at.len());
-            if let Whereabouts::With(ticket) = at {
+            if let Location::With(ticket) = at {
                 ticket.release_unwritten();
             }
         }

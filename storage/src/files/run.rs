@@ -8,26 +8,26 @@ use crate::{
     limits::{RUN_CONTENT_BYTES_MAX, RUN_EXPIRY_SLACK_MS_MAX, RUN_MESSAGES_MAX, RUN_SLACK_MAX},
 };
 
-/// Function of the owner that returns the outline of a message in the queue with the given name, or `None` if a start
+/// Function of the owner that returns the metadata of a message in the queue with the given name, or `None` if a start
 /// needs the whole message. The answer for a message must never change.
-pub type Outliner = fn(&[u8], &Stored<'_>) -> Option<Outline>;
+pub type MetaReader = fn(&[u8], &Stored<'_>) -> Option<MessageMeta>;
 
 /// Messages that a start shows to the owner.
 #[derive(Debug, Clone, Copy)]
-pub enum Shown<'a> {
+pub enum ScanItem<'a> {
     /// One whole message. A message with a lease is always whole.
     Message(Stored<'a>),
-    /// Messages that have an outline.
+    /// Messages that have metadata.
     Run(Run),
 }
 
 /// All that a start needs of a message that stays on the disk, beside its place and size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Outline {
+pub struct MessageMeta {
     /// Priority, which is the same for all messages of a run.
     pub priority: u8,
     /// Number of the user who has published the message. 0 for nobody, and for a run of several users.
-    pub party: u32,
+    pub tenant: u32,
     /// Writer and number of the message in a cluster. The numbers of a run count up from this one.
     pub message_id: Option<(u64, u64)>,
     /// Expiry in steady milliseconds; the latest one of a run.
@@ -51,8 +51,8 @@ pub struct Run {
     pub len: u32,
     /// Length of the contents together, in bytes.
     pub content_len: u32,
-    /// Outline of the messages.
-    pub outline: Outline,
+    /// Metadata of the messages.
+    pub meta: MessageMeta,
     /// Time from the earliest expiry to the latest.
     pub expiry_slack_ms: u16,
 }
@@ -60,10 +60,10 @@ pub struct Run {
 impl Run {
     /// Creates the run of one message.
     #[must_use]
-    pub fn of(stored: &Stored<'_>, outline: Outline) -> Self {
+    pub fn of(stored: &Stored<'_>, meta: MessageMeta) -> Self {
         let Stored { queue, position, sequence, len, .. } = *stored;
         let content_len = u32::try_from(stored.content.len()).unwrap_or(u32::MAX);
-        Self { queue, position, count: 1, sequence, slack: 0, len, content_len, outline, expiry_slack_ms: 0 }
+        Self { queue, position, count: 1, sequence, slack: 0, len, content_len, meta, expiry_slack_ms: 0 }
     }
 
     /// Returns the positions of the messages.
@@ -83,14 +83,14 @@ impl Run {
         let skipped = positions.start - self.position;
         let count = positions.end - positions.start;
         let share = |sum: u32| scaled(sum.into(), count, self.count.into()) as u32;
-        let message_id = self.outline.message_id.map(|(writer, number)| (writer, number + skipped));
+        let message_id = self.meta.message_id.map(|(writer, number)| (writer, number + skipped));
         Self {
             position: positions.start,
             count: count as u16,
             sequence: self.sequence + skipped,
             len: share(self.len),
             content_len: share(self.content_len),
-            outline: Outline { message_id, ..self.outline },
+            meta: MessageMeta { message_id, ..self.meta },
             ..*self
         }
     }
@@ -99,25 +99,25 @@ impl Run {
     /// follow the run, or if the run would be too large or too vague.
     pub(crate) fn followed_by(&self, next: &Self) -> Option<Self> {
         let count = u64::from(self.count);
-        let next_id = self.outline.message_id.map(|(writer, number)| (writer, number.saturating_add(count)));
-        let follows = next.position == self.positions().end && next.outline.message_id == next_id;
-        if !follows || next.outline.priority != self.outline.priority {
+        let next_id = self.meta.message_id.map(|(writer, number)| (writer, number.saturating_add(count)));
+        let follows = next.position == self.positions().end && next.meta.message_id == next_id;
+        if !follows || next.meta.priority != self.meta.priority {
             return None;
         }
         let at_most = |value: u64, max: u16| u16::try_from(value).ok().filter(|value| *value <= max);
-        let expiry_slack_ms = match (self.outline.expires_steady_ms, next.outline.expires_steady_ms) {
+        let expiry_slack_ms = match (self.meta.expires_steady_ms, next.meta.expires_steady_ms) {
             (None, None) => 0,
             (Some(own), Some(other)) => own.max(other) - other.min(own - u64::from(self.expiry_slack_ms)),
             _ => return None,
         };
-        let party = if self.outline.party == next.outline.party { self.outline.party } else { 0 };
-        let expires_steady_ms = self.outline.expires_steady_ms.max(next.outline.expires_steady_ms);
+        let tenant = if self.meta.tenant == next.meta.tenant { self.meta.tenant } else { 0 };
+        let expires_steady_ms = self.meta.expires_steady_ms.max(next.meta.expires_steady_ms);
         Some(Self {
             count: at_most(count + 1, RUN_MESSAGES_MAX)?,
             slack: at_most(next.sequence.checked_sub(self.sequence + count)?, RUN_SLACK_MAX)?,
             len: self.len.checked_add(next.len)?,
             content_len: self.content_len.checked_add(next.content_len).filter(|len| *len <= RUN_CONTENT_BYTES_MAX)?,
-            outline: Outline { party, expires_steady_ms, ..self.outline },
+            meta: MessageMeta { tenant, expires_steady_ms, ..self.meta },
             expiry_slack_ms: at_most(expiry_slack_ms, RUN_EXPIRY_SLACK_MS_MAX)?,
             ..*self
         })
@@ -142,13 +142,13 @@ mod tests {
                 let queue = QueueId(1);
                 let stored =
                     Stored { queue, position, sequence, len: 9, expires_steady_ms: None, note: &[], content: &[] };
-                let outline = Outline {
+                let meta = MessageMeta {
                     priority: u8::from(shape == 0),
-                    party: 1 + u32::from(shape == 1),
+                    tenant: 1 + u32::from(shape == 1),
                     message_id: Some((u64::from(shape == 2), position + u64::from(shape == 3))),
                     expires_steady_ms: (shape != 4).then_some(expiry),
                 };
-                singles.push(Run::of(&stored, outline));
+                singles.push(Run::of(&stored, meta));
             }
             let mut runs = vec![singles[0]];
             for single in &singles[1..] {
@@ -157,12 +157,12 @@ mod tests {
             }
             let parts = runs.iter().flat_map(|run| run.positions().map(|at| run.part(at..at + 1)));
             prop_assert_eq!(parts.clone().count(), singles.len());
-            for (part, Run { sequence, outline, .. }) in parts.zip(singles) {
+            for (part, Run { sequence, meta, .. }) in parts.zip(singles) {
                 prop_assert!((part.sequence..=part.sequence + u64::from(part.slack)).contains(&sequence));
-                prop_assert_eq!((part.outline.priority, part.outline.message_id), (outline.priority, outline.message_id));
-                prop_assert!([0, outline.party].contains(&part.outline.party));
-                let earliest = part.outline.expires_steady_ms.map(|latest| latest - u64::from(part.expiry_slack_ms));
-                prop_assert!((earliest..=part.outline.expires_steady_ms).contains(&outline.expires_steady_ms));
+                prop_assert_eq!((part.meta.priority, part.meta.message_id), (meta.priority, meta.message_id));
+                prop_assert!([0, meta.tenant].contains(&part.meta.tenant));
+                let earliest = part.meta.expires_steady_ms.map(|latest| latest - u64::from(part.expiry_slack_ms));
+                prop_assert!((earliest..=part.meta.expires_steady_ms).contains(&meta.expires_steady_ms));
             }
         }
     }

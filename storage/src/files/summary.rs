@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, io};
 
 use super::{
-    run::{Outline, Outliner, Run},
+    run::{MessageMeta, MetaReader, Run},
     segment::{About, Bounds, Opener, Segment},
 };
 use crate::{
@@ -65,7 +65,7 @@ pub(crate) enum Entry {
 pub(crate) struct Summarizer {
     number: u64,
     /// `None` if the records are only counted, also once the summary is too large.
-    outliner: Option<Outliner>,
+    meta_reader: Option<MetaReader>,
     assembler: Assembler,
     entries: Vec<Entry>,
     last_runs: BTreeMap<QueueId, LastRun>,
@@ -189,12 +189,12 @@ impl Entry {
                 return varint::put_bytes(out, &record.body);
             }
         };
-        let Outline { priority, party, message_id, expires_steady_ms } = run.outline;
+        let MessageMeta { priority, tenant, message_id, expires_steady_ms } = run.meta;
         out.push(IS_RUN | message_id.map_or(0, |_| HAS_MESSAGE_ID) | expires_steady_ms.map_or(0, |_| EXPIRES));
         out.push(priority);
         varint::put(out, run.position);
         let small = [run.count, run.slack, run.expiry_slack_ms].map(u32::from);
-        let numbers = small.into_iter().chain([run.queue.0, run.len, run.content_len, party]);
+        let numbers = small.into_iter().chain([run.queue.0, run.len, run.content_len, tenant]);
         numbers.for_each(|number| varint::put(out, number.into()));
         if let Some((writer, number)) = message_id {
             varint::put(out, writer);
@@ -223,9 +223,9 @@ impl Entry {
             queue: QueueId(reader.small()?),
             len: reader.small()?,
             content_len: reader.small()?,
-            outline: Outline {
+            meta: MessageMeta {
                 priority,
-                party: reader.small()?,
+                tenant: reader.small()?,
                 message_id: if flags & HAS_MESSAGE_ID == 0 { None } else { Some((reader.number()?, reader.number()?)) },
                 expires_steady_ms: if flags & EXPIRES == 0 { None } else { Some(reader.number()?) },
             },
@@ -234,10 +234,10 @@ impl Entry {
 }
 
 impl Summarizer {
-    pub(crate) fn new(segment: &Segment, outliner: Option<Outliner>) -> Self {
+    pub(crate) fn new(segment: &Segment, meta_reader: Option<MetaReader>) -> Self {
         Self {
             number: segment.about.number,
-            outliner,
+            meta_reader,
             assembler: Assembler::default(),
             entries: Vec::new(),
             last_runs: BTreeMap::new(),
@@ -269,7 +269,7 @@ impl Summarizer {
             return;
         }
         self.live.add(Live::of_record(record.len()));
-        if self.outliner.is_none() {
+        if self.meta_reader.is_none() {
             return;
         }
         if runs.iter().all(Option::is_some) {
@@ -282,7 +282,7 @@ impl Summarizer {
 
     /// Returns the bytes of the summary's file; `None` if it would spare a start too little.
     pub(crate) fn finish(self, segment: &Segment, weight: Weight) -> Option<Vec<u8>> {
-        self.outliner?;
+        self.meta_reader?;
         let bounds = segment.sealed_bounds()?.clone();
         let about = segment.about.clone();
         let head = Head { about, bounds, segment_len: segment.len(), weight, live: self.live, len: 0 };
@@ -296,7 +296,7 @@ impl Summarizer {
 
     fn run_of(&self, stored: &Stored<'_>, state: &StoreState) -> Option<Run> {
         let queue = state.queue(stored.queue).filter(|queue| !queue.leases.contains_key(&stored.position))?;
-        self.outliner?(&queue.name, stored).map(|outline| Run::of(stored, outline))
+        self.meta_reader?(&queue.name, stored).map(|meta| Run::of(stored, meta))
     }
 
     /// Adds one message to the last run of its queue, or begins another run.
@@ -307,8 +307,8 @@ impl Summarizer {
             && let Some(longer) = run.followed_by(&next)
         {
             // The messages of a short queue stay in the shares of their users, and so does a flood.
-            let may_mix = runs >= UNMIXED_RUNS && (run.count < UNMIXED_RUN_MIN || run.outline.party == 0);
-            if may_mix || run.outline.party == next.outline.party {
+            let may_mix = runs >= UNMIXED_RUNS && (run.count < UNMIXED_RUN_MIN || run.meta.tenant == 0);
+            if may_mix || run.meta.tenant == next.meta.tenant {
                 *run = longer;
                 return;
             }
@@ -324,7 +324,7 @@ impl Summarizer {
             self.entries.push(entry);
         } else {
             self.room_bytes = 0;
-            self.outliner = None;
+            self.meta_reader = None;
             self.entries = Vec::new();
         }
     }

@@ -26,7 +26,7 @@ pub struct QueueId(pub u32);
 
 /// Location of the record of a message.
 #[derive(Debug, Clone)]
-pub enum Whereabouts {
+pub enum Location {
     /// In the record with this sequence number and length.
     At {
         /// Sequence number of the record.
@@ -42,7 +42,7 @@ pub enum Whereabouts {
     Nowhere,
 }
 
-impl Whereabouts {
+impl Location {
     /// Returns the length of the record, if it is written.
     pub(crate) fn len(&self) -> Option<u32> {
         match self {
@@ -59,16 +59,16 @@ pub(crate) struct Ended {
     pub(crate) queue: QueueId,
     pub(crate) positions: Range<u64>,
     /// Location of a single message.
-    pub(crate) at: Whereabouts,
+    pub(crate) at: Location,
 }
 
 impl Ended {
-    pub(crate) const fn one(queue: QueueId, position: u64, at: Whereabouts) -> Self {
+    pub(crate) const fn one(queue: QueueId, position: u64, at: Location) -> Self {
         Self { queue, positions: position..position.saturating_add(1), at }
     }
 
     pub(crate) const fn all(queue: QueueId, positions: Range<u64>) -> Self {
-        Self { queue, positions, at: Whereabouts::Nowhere }
+        Self { queue, positions, at: Location::Nowhere }
     }
 
     /// Returns the changes for positions in ascending order: one for each run.
@@ -129,7 +129,7 @@ pub enum Change {
         /// Position below which all messages are removed as well.
         floor: u64,
         /// Location of the message.
-        at: Whereabouts,
+        at: Location,
     },
     /// Removes written messages at consecutive positions from a queue.
     AllGone {
@@ -164,7 +164,7 @@ pub enum Move {
         /// Position of the message in the queue.
         position: u64,
         /// Location of the message. Its ticket is released after the commit, because the commit may fail.
-        at: Whereabouts,
+        at: Location,
     },
     /// Removes an entry of a queue, unless a later draft has set the entry again.
     Remove {
@@ -204,7 +204,7 @@ impl Change {
     /// Returns false if the change is not worth a separate write, like a change about a message without a record.
     pub(crate) fn is_wanted(&self) -> bool {
         match self {
-            Self::Lease { ticket: Some(ticket), .. } | Self::Gone { at: Whereabouts::Released(ticket), .. } => {
+            Self::Lease { ticket: Some(ticket), .. } | Self::Gone { at: Location::Released(ticket), .. } => {
                 !ticket.is_unwanted()
             }
             Self::PutLater { .. } => false,

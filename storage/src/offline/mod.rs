@@ -8,7 +8,7 @@ mod replace;
 
 pub use self::{
     check::{Checked, FileCheck, check},
-    reading::{FileFigures, Reading},
+    reading::{FileStats, Reading},
     replace::Building,
 };
 pub use crate::disk::view::View;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     disk::Disk,
     files::{
-        run::Shown,
+        run::ScanItem,
         segment::{FORMAT, name_of},
     },
     format::message::Stored,
@@ -23,9 +23,9 @@ pub struct Reading {
     names: Vec<String>,
 }
 
-/// Figures of one segment file.
+/// Statistics of one segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FileFigures {
+pub struct FileStats {
     /// Name of the file.
     pub name: String,
     /// Length of the file in bytes.
@@ -86,20 +86,20 @@ impl Reading {
     /// # Errors
     /// Returns an error if a file cannot be read to its end.
     pub fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
-        self.recovered.show(&mut |state, shown| {
-            let Shown::Message(stored) = shown else { return }; // only summaries have runs
+        self.recovered.show(&mut |state, scan_item| {
+            let ScanItem::Message(stored) = scan_item else { return }; // only summaries have runs
             visit(state, stored);
         })
     }
 
-    /// Returns the figures of all segment files that opened. Only complete after [`visit`](Self::visit).
+    /// Returns the statistics of all segment files that opened. Only complete after [`visit`](Self::visit).
     #[must_use]
-    pub fn files(&self) -> Vec<FileFigures> {
+    pub fn files(&self) -> Vec<FileStats> {
         let opened = self.recovered.segments.values();
         let opened = opened.filter(|segment| self.names.contains(&name_of(segment.about.number)));
-        let figures = opened.map(|segment| {
+        let stats = opened.map(|segment| {
             let live = self.recovered.ledger.live(segment.about.number);
-            FileFigures {
+            FileStats {
                 name: name_of(segment.about.number),
                 bytes: segment.len(),
                 live_bytes: live.bytes,
@@ -108,6 +108,6 @@ impl Reading {
                 incarnation: segment.about.incarnation,
             }
         });
-        figures.collect()
+        stats.collect()
     }
 }

@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, io, iter::Peekable, sync::Arc};
 use self::{
     rebuild::rebuild,
     rescue::Rescue,
-    scan::{Cursor, Files, Show},
+    scan::{Cursor, Files, Visitor},
     sources::{Refused, Sources},
 };
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
         journal::{self, Replayed, RowMap},
         manifest::{self, Manifest},
         mirror, reserve,
-        run::Shown,
+        run::ScanItem,
         salvage::Salvaged,
         segment::{self, About, Opener, Rows, Segment},
         summary::{self, Head},
@@ -157,7 +157,7 @@ pub(crate) fn recover(
     options: &Options,
     stats: &Arc<Stats>,
     takes_runs: bool,
-    visit: &mut dyn FnMut(&StoreState, Shown<'_>),
+    visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
 ) -> Result<Recovered, OpenError> {
     let names = disk.list().map_err(OpenError::Disk)?;
     let summarized: Vec<u64> =
@@ -458,14 +458,14 @@ impl Recovered {
         }
     }
 
-    pub(crate) fn show(&mut self, visit: &mut dyn FnMut(&StoreState, Shown<'_>)) -> Result<(), OpenError> {
+    pub(crate) fn show(&mut self, visit: &mut dyn FnMut(&StoreState, ScanItem<'_>)) -> Result<(), OpenError> {
         for (number, segment) in &self.segments {
             self.ledger.add_segment(*number, segment.about.base);
         }
         self.ledger.checkpointed(self.journal_from());
         let mut cursors = Cursor::all(&self.ledger, &self.summaries, &self.tail, self.journal_from());
         let files = StoppedFiles { opener: &self.opener, segments: &self.segments };
-        let show = Show::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
+        let show = Visitor::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
         self.suspects = show.all(&mut cursors, &files, self.opener.seal())?;
         for (number, head) in &self.summaries {
             self.ledger.weigh(*number, head.weight);

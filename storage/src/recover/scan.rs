@@ -13,7 +13,7 @@ use super::{OpenError, Report};
 use crate::{
     files::{
         journal::RowMap,
-        run::{Run, Shown},
+        run::{Run, ScanItem},
         segment::{Part, Segment, SegmentError},
         summary::{Entry, Head},
     },
@@ -134,12 +134,12 @@ impl Cursor {
 }
 
 /// Visitor of all messages in a store.
-pub(crate) struct Show<'s> {
+pub(crate) struct Visitor<'s> {
     state: &'s StoreState,
     /// `None` for an image, which only reads.
     ledger: Option<&'s mut Ledger>,
     report: &'s mut Report,
-    visit: &'s mut dyn FnMut(&StoreState, Shown<'_>),
+    visit: &'s mut dyn FnMut(&StoreState, ScanItem<'_>),
     /// Number of damaged rows, by segment.
     damaged: BTreeMap<u64, u64>,
     assembler: Assembler,
@@ -151,12 +151,12 @@ pub(crate) struct Show<'s> {
     held: Vec<(QueueId, u64)>,
 }
 
-impl<'s> Show<'s> {
+impl<'s> Visitor<'s> {
     pub(crate) fn new(
         state: &'s StoreState,
         ledger: Option<&'s mut Ledger>,
         report: &'s mut Report,
-        visit: &'s mut dyn FnMut(&StoreState, Shown<'_>),
+        visit: &'s mut dyn FnMut(&StoreState, ScanItem<'_>),
     ) -> Self {
         let assembler = Assembler::default();
         let in_runs = Positions::new();
@@ -234,7 +234,7 @@ impl<'s> Show<'s> {
             let was_in_run = self.in_runs.get(&stored.queue).is_some_and(|shown| shown.contains(stored.position));
             if self.state.holds(stored.queue, stored.position) && !was_in_run {
                 self.held.push((stored.queue, stored.position));
-                (self.visit)(self.state, Shown::Message(stored));
+                (self.visit)(self.state, ScanItem::Message(stored));
             }
         });
         if !is_sound {
@@ -255,7 +255,7 @@ impl<'s> Show<'s> {
         while first < end {
             let part = run.part(first..end.min(queue.alike_until(first)).min(ledger.alike_until(run.queue, first)));
             if queue.holds(first) && !ledger.has(run.queue, first) {
-                (self.visit)(self.state, Shown::Run(part));
+                (self.visit)(self.state, ScanItem::Run(part));
                 ledger.write_all(number, run.queue, part.positions(), part.len.into());
                 self.in_runs.entry(run.queue).or_default().insert(first, part.positions().end - 1);
             }

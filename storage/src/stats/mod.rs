@@ -1,4 +1,4 @@
-//! Counters and figures of the store.
+//! Counters and statistics of the store.
 
 pub(crate) mod forecast;
 pub(crate) mod wear;
@@ -31,7 +31,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// All causes, in the order of [`Figures::written_by_cause`].
+    /// All causes, in the order of [`StoreStats::written_by_cause`].
     pub const ALL: [Self; 6] =
         [Self::Messages, Self::State, Self::Unawaited, Self::Checkpoints, Self::Cleaning, Self::Logs];
 
@@ -156,9 +156,9 @@ impl Stats {
         written.saturating_sub(today.written_at_midnight)
     }
 
-    pub(crate) fn figures(&self, unix_day: u64) -> Figures {
+    pub(crate) fn snapshot(&self, unix_day: u64) -> StoreStats {
         let get = |counter: &AtomicU64| counter.load(Relaxed);
-        Figures {
+        StoreStats {
             written_bytes: self.written_bytes(),
             written_by_cause: self.written_by_cause.each_ref().map(get),
             wear: *self.wear.lock(),
@@ -187,9 +187,9 @@ impl Stats {
     }
 }
 
-/// Figures of the store at one moment. Counters start at zero with the process.
+/// Statistics of the store at one moment. Counters start at zero with the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Figures {
+pub struct StoreStats {
     /// Bytes written to files, with whole pages for the journal. The file system adds writes of its own.
     pub written_bytes: u64,
     /// The same bytes by their cause, in the order of [`Cause::ALL`].

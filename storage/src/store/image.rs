@@ -18,12 +18,12 @@ use redb::StorageBackend;
 use super::{
     image_hold::{Held, ImageHold},
     shared::Shared,
-    writer::{Errand, stream::Stream},
+    writer::{Job, stream::Stream},
 };
 use crate::{
     disk::Disk,
     files::{
-        run::Shown,
+        run::ScanItem,
         segment::{Segment, name_of},
     },
     format::{message::Stored, record::Seal},
@@ -31,7 +31,7 @@ use crate::{
     limits::{IMAGE_REREADS, REREAD_PAUSE},
     recover::{
         OpenError, Report,
-        scan::{Cursor, Files, Show},
+        scan::{Cursor, Files, Visitor},
     },
     state::StoreState,
 };
@@ -76,15 +76,15 @@ impl Image {
         let Self { shared, hold, seal, state, report, cursors, held } = self;
         let mut unseen = *held;
         let mut counted = None;
-        let mut visit = |state: &StoreState, shown: Shown<'_>| {
-            let Shown::Message(stored) = shown else { return }; // only summaries have runs
+        let mut visit = |state: &StoreState, scan_item: ScanItem<'_>| {
+            let ScanItem::Message(stored) = scan_item else { return }; // only summaries have runs
             if counted.replace(stored.sequence) != Some(stored.sequence) {
                 hold.read_bytes.fetch_add(stored.len.into(), Relaxed);
             }
             unseen = unseen.saturating_sub(1);
             visit(state, stored);
         };
-        Show::new(state, None, report, &mut visit).all(cursors, &RunningFiles { shared, hold }, *seal)?;
+        Visitor::new(state, None, report, &mut visit).all(cursors, &RunningFiles { shared, hold }, *seal)?;
         // A segment under repair shows only its sound rows.
         report.damaged = report.damaged.max(unseen);
         Ok(())
@@ -143,7 +143,7 @@ impl Drop for ImageHandle {
 /// Takes an image, as [`Store::image`](crate::Store::image) describes.
 pub(super) fn take(shared: &Arc<Shared>, pause: Duration) -> io::Result<(Image, ImageHandle)> {
     let (answer, answered) = sync_channel(1);
-    shared.send_errand(Errand(Box::new(move |stream| {
+    shared.send_job(Job(Box::new(move |stream| {
         // The caller waits for the answer.
         let _ = answer.try_send((take_between_commits(stream, pause), Arc::clone(&stream.opener.disk)));
     })));

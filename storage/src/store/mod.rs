@@ -24,7 +24,7 @@ use self::{
     eviction::Room,
     image::{Image, ImageHandle},
     loader::{Loaded, LoadedMessage, Loader, Want},
-    shared::{Companion, Health, Refusal, Shared},
+    shared::{Health, Piggyback, Refusal, Shared},
     writer::Writer,
 };
 use crate::{
@@ -33,16 +33,16 @@ use crate::{
         pending::Urgency,
     },
     disk::Disk,
-    files::run::{Outliner, Shown},
+    files::run::{MetaReader, ScanItem},
     format::{
-        change::{Change, QueueId, Whereabouts},
+        change::{Change, Location, QueueId},
         ticket::Ticket,
     },
     limits::{PENDING_BYTES_HARD, PENDING_BYTES_SOFT, WRITER_POLL},
     options::{Options, Sync},
     recover::{self, OpenError, Report},
     state::{StoreState, ledger::Positions},
-    stats::{Cause, Figures, Stats},
+    stats::{Cause, Stats, StoreStats},
 };
 
 /// Identifier of the commit of one draft. Commits end in ascending order of their identifiers.
@@ -81,8 +81,8 @@ impl Store {
     /// Opens the store, or creates a new one in an empty folder. Calls `visit` with the complete [`StoreState`] for
     /// every message that a queue holds, once per queue and in commit order.
     ///
-    /// With an `outliner`, the store keeps summaries of its older files. It shows most messages of these files in runs,
-    /// and does not read them.
+    /// With a `meta_reader`, the store keeps summaries of its older files. It shows most messages of these files in
+    /// runs, and does not read them.
     ///
     /// # Errors
     /// Returns an error if nothing can be read or written, or if the files have an unknown format. Damage is not
@@ -90,11 +90,11 @@ impl Store {
     pub fn open(
         disk: Arc<dyn Disk>,
         options: Options,
-        outliner: Option<Outliner>,
-        visit: &mut dyn FnMut(&StoreState, Shown<'_>),
+        meta_reader: Option<MetaReader>,
+        visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
     ) -> Result<(Self, StoreState, Report), OpenError> {
         let Opened { store, mut writer, mut loader, state, report } =
-            Self::open_without_threads(disk, options, Instant::now(), outliner, visit)?;
+            Self::open_without_threads(disk, options, Instant::now(), meta_reader, visit)?;
         let writing = steps::spawn("primer-store", WRITER_POLL, move |now, waker| writer.step(now, waker));
         *store.writer.lock() = Some(writing.map_err(OpenError::Thread)?);
         let loading = steps::spawn("primer-load", Duration::ZERO, move |now, waker| loader.step(now, waker));
@@ -112,18 +112,18 @@ impl Store {
         disk: Arc<dyn Disk>,
         options: Options,
         now: Instant,
-        outliner: Option<Outliner>,
-        visit: &mut dyn FnMut(&StoreState, Shown<'_>),
+        meta_reader: Option<MetaReader>,
+        visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
     ) -> Result<Opened, OpenError> {
         let stats = Arc::new(Stats::default());
         stats.set_cause(Cause::Checkpoints);
-        let recovered = recover::recover(&disk, &options, &stats, outliner.is_some(), visit)?;
+        let recovered = recover::recover(&disk, &options, &stats, meta_reader.is_some(), visit)?;
         disk.started();
         let shared = Arc::new(Shared::new(options, stats, recovered.next_queue));
         let state = recovered.state.clone();
         let report = recovered.report.clone();
         let loader = Loader::new(Arc::clone(&shared), recovered.opener.seal());
-        let writer = Writer::new(Arc::clone(&shared), recovered, outliner, now);
+        let writer = Writer::new(Arc::clone(&shared), recovered, meta_reader, now);
         let store = Self { shared, writer: Mutex::default(), loader: Mutex::default() };
         Ok(Opened { store, writer, loader, state, report })
     }
@@ -179,7 +179,7 @@ impl Store {
     /// justify a commit of its own. Only the first call has an effect.
     pub fn on_commit(&self, change: impl Fn() -> Change + Send + std::marker::Sync + 'static) {
         // Only the first call has an effect.
-        let _ = self.shared.companion.set(Companion(Box::new(change)));
+        let _ = self.shared.piggyback.set(Piggyback(Box::new(change)));
     }
 
     /// Submits a draft and returns the commit. Once the commit has ended, the draft and all earlier drafts are durable.
@@ -190,7 +190,7 @@ impl Store {
 
     /// Like [`submit`](Self::submit), with a proof for the draft's messages alone. If all destinations release the
     /// messages first, the commit ends without a write. The writer waits for the releases if the destinations are
-    /// [prompt](crate::Promptness).
+    /// [prompt](crate::LatencyProbe).
     pub fn submit_messages(&self, draft: Draft) -> CommitId {
         if draft.entries.is_empty() { self.submit(draft) } else { self.hand_over(draft, Urgency::Messages) }
     }
@@ -341,11 +341,11 @@ impl Store {
     /// immediate, and a message without destinations is never written. Returns the location for
     /// [`Change::Gone`].
     #[must_use]
-    pub fn release(ticket: &Arc<Ticket>) -> Whereabouts {
+    pub fn release(ticket: &Arc<Ticket>) -> Location {
         if ticket.release_unwritten() {
-            Whereabouts::Released(Arc::clone(ticket))
+            Location::Released(Arc::clone(ticket))
         } else {
-            Whereabouts::With(Arc::clone(ticket))
+            Location::With(Arc::clone(ticket))
         }
     }
 
@@ -359,16 +359,16 @@ impl Store {
         self.shared.stats.count_written_for(Cause::Logs, bytes);
     }
 
-    /// Returns the current figures.
+    /// Returns the current statistics.
     #[must_use]
-    pub fn figures(&self) -> Figures {
+    pub fn stats(&self) -> StoreStats {
         let day = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() / 86_400);
         let segments = self.shared.segments.read();
-        Figures {
+        StoreStats {
             file_bytes: segments.values().map(|segment| segment.len()).sum(),
             budget_bytes: self.shared.options.load().budget_bytes,
             segments: segments.len() as u64,
-            ..self.shared.stats.figures(day)
+            ..self.shared.stats.snapshot(day)
         }
     }
 

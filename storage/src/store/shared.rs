@@ -14,7 +14,7 @@ use std::{
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 
-use super::{error::DiskError, eviction::Room, loader::Requests, writer::Errand};
+use super::{error::DiskError, eviction::Room, loader::Requests, writer::Job};
 use crate::{
     commit::{
         draft::{Draft, Patience},
@@ -78,8 +78,8 @@ pub(crate) struct Shared {
     pub(crate) options: ArcSwap<Options>,
     pub(crate) pending: Mutex<Pending>,
     pub(crate) requests: Mutex<Requests>,
-    /// Errands for the writer, one for each thread that waits. Locked under `pending`.
-    pub(crate) errands: Mutex<Vec<Errand>>,
+    /// Jobs for the writer, one for each thread that waits. Locked under `pending`.
+    pub(crate) jobs: Mutex<Vec<Job>>,
     /// Last draft that has ended. All drafts up to this number were written or have failed.
     pub(crate) done: AtomicU64,
     /// Last draft up to which the disk has everything that was written.
@@ -116,15 +116,15 @@ pub(crate) struct Shared {
     pub(crate) pending_bytes: AtomicU64,
     pub(crate) stats: Arc<Stats>,
     pub(super) next_queue: AtomicU32,
-    pub(crate) companion: OnceLock<Companion>,
+    pub(crate) piggyback: OnceLock<Piggyback>,
 }
 
 /// Callback that returns a change to write along with other commits.
-pub(crate) struct Companion(pub(crate) Box<dyn Fn() -> Change + Send + std::marker::Sync>);
+pub(crate) struct Piggyback(pub(crate) Box<dyn Fn() -> Change + Send + std::marker::Sync>);
 
-impl std::fmt::Debug for Companion {
+impl std::fmt::Debug for Piggyback {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Companion")
+        f.write_str("Piggyback")
     }
 }
 
@@ -140,7 +140,7 @@ impl Shared {
             options: ArcSwap::from_pointee(options),
             pending: Mutex::default(),
             requests: Mutex::default(),
-            errands: Mutex::default(),
+            jobs: Mutex::default(),
             tail: Mutex::default(),
             synced: AtomicU64::new(0),
             done: AtomicU64::new(0),
@@ -155,7 +155,7 @@ impl Shared {
             symptoms: Mutex::default(),
             lost: Mutex::default(),
             health: AtomicU8::new(Health::Well as u8),
-            companion: OnceLock::new(),
+            piggyback: OnceLock::new(),
             room: Mutex::default(),
             is_making_room: AtomicBool::new(false),
             evicted_number: AtomicU64::new(0),
@@ -185,12 +185,12 @@ impl Shared {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Lets the writer run an errand between two commits. A writer that has stopped drops the errand.
-    pub(crate) fn send_errand(&self, errand: Errand) {
+    /// Lets the writer run a job between two commits. A writer that has stopped drops the job.
+    pub(crate) fn send_job(&self, job: Job) {
         self.tell_writer(|pending| {
             if !pending.is_stopped {
-                self.errands.lock().push(errand);
-                pending.has_errands = true;
+                self.jobs.lock().push(job);
+                pending.has_jobs = true;
             }
         });
     }
@@ -267,7 +267,7 @@ impl Shared {
     fn refuse_pending(&self) -> RangeInclusive<u64> {
         let mut pending = self.pending.lock();
         pending.is_stopped = true;
-        self.errands.lock().clear();
+        self.jobs.lock().clear();
         let count = pending.len();
         pending.take(count).0.iter_mut().for_each(Draft::refuse);
         pending.last += 1; // a caller may wait for the next commit

@@ -8,8 +8,8 @@ use std::{
 };
 
 use primer_storage::{
-    Change, CommitId, Destinations, Draft, Move, OpenError, Opened, Options, Outline, Outliner, QueueId, Report, Shown,
-    Step, Store, StoreState, Stored, Ticket, Want, Whereabouts, Writer,
+    Change, CommitId, Destinations, Draft, Location, MessageMeta, MetaReader, Move, OpenError, Opened, Options,
+    QueueId, Report, ScanItem, Step, Store, StoreState, Stored, Ticket, Want, Writer,
 };
 
 use super::{Folder, Op, Random, SimDisk};
@@ -73,15 +73,15 @@ pub fn identify(bytes: &[u8]) -> What {
     if is_whole { Ok((identity, bytes.len())) } else { Err(format!("message {identity} has a wrong content")) }
 }
 
-/// Returns a message that a store without an outliner has shown.
-pub fn whole(shown: Shown<'_>) -> Stored<'_> {
-    let Shown::Message(stored) = shown else { panic!("a run needs an outliner") };
+/// Returns a message that a store without a metadata reader has shown.
+pub fn whole(scan_item: ScanItem<'_>) -> Stored<'_> {
+    let ScanItem::Message(stored) = scan_item else { panic!("a run needs a metadata reader") };
     stored
 }
 
 /// Lets a start need one short message in 97 whole.
-pub fn outline(_queue: &[u8], stored: &Stored<'_>) -> Option<Outline> {
-    (stored.position % 97 != 96 || stored.content.len() > 5_000).then(Outline::default)
+pub fn meta(_queue: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
+    (stored.position % 97 != 96 || stored.content.len() > 5_000).then(MessageMeta::default)
 }
 
 /// Opens a store by reading all of its files.
@@ -91,29 +91,29 @@ pub fn open(disk: &SimDisk, options: &Options) -> Result<(Store, Found), OpenErr
 
 /// Opens a store by its summaries, and then loads the messages of their runs.
 pub fn open_by_summaries(disk: &SimDisk, options: &Options) -> Result<(Store, Found), OpenError> {
-    open_with(disk, options, Some(outline))
+    open_with(disk, options, Some(meta))
 }
 
-fn open_with(disk: &SimDisk, options: &Options, outliner: Option<Outliner>) -> Result<(Store, Found), OpenError> {
+fn open_with(disk: &SimDisk, options: &Options, meta_reader: Option<MetaReader>) -> Result<(Store, Found), OpenError> {
     let mut messages: BTreeMap<(u32, u64), Vec<_>> = BTreeMap::new();
     let mut sequences = Vec::new();
     let mut order = BTreeMap::<u32, Vec<u64>>::new();
     let mut wants = Vec::new();
-    let mut visit = |_: &StoreState, shown: Shown<'_>| match shown {
-        Shown::Message(stored) => {
+    let mut visit = |_: &StoreState, scan_item: ScanItem<'_>| match scan_item {
+        ScanItem::Message(stored) => {
             assert_eq!(stored.note, b"note");
             messages.entry((stored.queue.0, stored.position)).or_default().push(identify(stored.content));
             order.entry(stored.queue.0).or_default().push(stored.position);
             sequences.push(stored.sequence);
         }
-        Shown::Run(run) => {
+        ScanItem::Run(run) => {
             order.entry(run.queue.0).or_default().extend(run.positions());
             let want = |(position, sequence)| Want { sequence, slack: run.slack, queue: run.queue, position };
             wants.extend(run.positions().zip(run.sequence..).map(want));
         }
     };
-    let (store, state, report) = Store::open(Arc::new(disk.clone()), options.clone(), outliner, &mut visit)?;
-    let read_bytes = store.figures().read_bytes;
+    let (store, state, report) = Store::open(Arc::new(disk.clone()), options.clone(), meta_reader, &mut visit)?;
+    let read_bytes = store.stats().read_bytes;
     let in_runs = wants.len();
     if in_runs > 0 {
         let (answer, answered) = std::sync::mpsc::sync_channel(1);
@@ -134,7 +134,7 @@ pub fn wait(store: &Store, commit: CommitId) -> bool {
         if let Poll::Ready(is_durable) = ended.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return is_durable;
         }
-        assert!(Instant::now() < end, "a commit did not come to its end: {:?}", store.figures());
+        assert!(Instant::now() < end, "a commit did not come to its end: {:?}", store.stats());
         std::thread::yield_now();
     }
 }
@@ -257,7 +257,7 @@ impl Driver {
     pub fn without_threads(disk: &SimDisk, options: &Options) -> Self {
         let now = Instant::now();
         let opened =
-            Store::open_without_threads(Arc::new(disk.clone()), options.clone(), now, Some(outline), &mut |_, _| {});
+            Store::open_without_threads(Arc::new(disk.clone()), options.clone(), now, Some(meta), &mut |_, _| {});
         let Opened { store, writer, .. } = opened.expect("an empty disk");
         Self::of(disk, store, Some((writer, now)))
     }
@@ -338,7 +338,7 @@ impl Driver {
         let message = queue.messages.remove(&position).expect("it is there");
         self.moved.push(((id, position), message, queue.leases.remove(&position)));
         queue.gone.insert(position);
-        let at = Whereabouts::With(Arc::clone(&self.where_is[&(id, position)]));
+        let at = Location::With(Arc::clone(&self.where_is[&(id, position)]));
         self.draft.when_durable(Move::Gone { queue: QueueId(id), position, at });
         self.message(&[to], message.1);
     }

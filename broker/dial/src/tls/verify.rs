@@ -16,8 +16,8 @@ use rustls::{
 use x509_parser::extensions::GeneralName;
 
 use super::{
+    error_text,
     version1::{self, Version1},
-    words,
 };
 
 #[derive(Debug)]
@@ -48,7 +48,9 @@ impl Verifier {
         match self.inner.verify_server_cert(end_entity, intermediates, name, &[], now) {
             // The certificate equals a trusted one byte for byte, and its dates are valid; only the name is left to
             // check. The signature of the handshake proves that the server has the private key.
-            Err(error) if words::is_authority(&error) && self.named.authorities.iter().any(|one| one == end_entity) => {
+            Err(error)
+                if error_text::is_authority(&error) && self.named.authorities.iter().any(|one| one == end_entity) =>
+            {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)
             }
             other => other.map(drop),

@@ -39,7 +39,7 @@ fn admit(checks: &[(&str, &str)], claims: &Value) -> Result<Option<String>, &'st
         is_operator: false,
     };
     match Tokens::load(&options(checks)).unwrap().admit(claims.as_object().unwrap(), &attempt, 1_000_000)? {
-        Ruling::Yes { user, .. } => Ok(user.as_deref().map(str::to_owned)),
+        AuthDecision::Yes { user, .. } => Ok(user.as_deref().map(str::to_owned)),
         other => panic!("{other:?}"),
     }
 }

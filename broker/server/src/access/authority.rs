@@ -9,11 +9,11 @@ use primer_mqtt::ReasonCode;
 use super::Attempt;
 
 /// Pending answer of an authority.
-pub type Asking<'a> = Pin<Box<dyn Future<Output = Ruling> + Send + 'a>>;
+pub type PendingDecision<'a> = Pin<Box<dyn Future<Output = AuthDecision> + Send + 'a>>;
 
 /// Answer of an authority to a login attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ruling {
+pub enum AuthDecision {
     /// The client is admitted.
     Yes {
         /// Proven user name, in place of the name in CONNECT. With `None`, the client has no user name.
@@ -36,7 +36,7 @@ pub trait Authority: Debug + Send + Sync + 'static {
     fn issuer(&self) -> Issuer;
 
     /// Judges a login attempt without blocking the thread. `node` has the clock, and tables for durable state.
-    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Asking<'a>;
+    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> PendingDecision<'a>;
 
     /// Returns true if a key in the configuration has signed this password. Such a login ends with the key.
     fn has_signed(&self, _password: &[u8]) -> bool {

@@ -24,8 +24,8 @@ use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 pub(crate) use self::realm::{Fingerprints, Realm};
 use super::{
-    Action, Asking, Attempt, Authenticator, Authority, Credential, Decider, Identity, Open, Scope, Standing, is_its,
-    is_sys,
+    Action, Attempt, Authenticator, Authority, Credential, Decider, Identity, Open, PendingDecision, Scope,
+    Verification, is_its, is_sys,
 };
 
 /// Files with users and their rights.
@@ -362,22 +362,24 @@ impl Present {
 }
 
 impl Authenticator for Guard {
-    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Standing, ReasonCode> {
+    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Verification, ReasonCode> {
         let present = self.now();
         let realm = present.realm(attempt.listener);
         match attempt.username {
-            Some(_) if attempt.is_certified => Ok(Standing::Proven),
+            Some(_) if attempt.is_certified => Ok(Verification::Proven),
             Some(username) if realm.checks_name(username) => match attempt.password {
-                Some(password) if self.is_right(realm, attempt.client_id, username, password) => Ok(Standing::Proven),
+                Some(password) if self.is_right(realm, attempt.client_id, username, password) => {
+                    Ok(Verification::Proven)
+                }
                 _ => Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
             },
-            None if attempt.is_operator => Ok(Standing::Claimed),
-            _ if present.allows_anonymous(Some(attempt.listener), attempt.allow_anonymous) => Ok(Standing::Claimed),
+            None if attempt.is_operator => Ok(Verification::Claimed),
+            _ if present.allows_anonymous(Some(attempt.listener), attempt.allow_anonymous) => Ok(Verification::Claimed),
             _ => Err(ReasonCode::NOT_AUTHORIZED),
         }
     }
 
-    fn consult<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Option<Asking<'a>> {
+    fn consult<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Option<PendingDecision<'a>> {
         let present = self.now();
         let realm = present.realm(attempt.listener);
         let is_own = attempt.username.map_or(attempt.is_operator, |name| attempt.is_certified || realm.knows(name));
@@ -422,13 +424,13 @@ impl Authenticator for Guard {
             return realm.authorities.iter().any(|authority| authority.issuer() == grant.issuer)
                 && !identity.proven().is_some_and(|user| realm.knows(user));
         }
-        match (&identity.username, identity.standing) {
+        match (&identity.username, identity.verification) {
             _ if identity.is_certified || identity.is_operator => true,
-            (Some(username), standing) if realm.checks_name(username) => {
-                standing == Standing::Proven && realm.admits(username, &identity.client_id)
+            (Some(username), verification) if realm.checks_name(username) => {
+                verification == Verification::Proven && realm.admits(username, &identity.client_id)
             }
             // A deleted user must not keep the rights of the name, although the broker admits clients without a login.
-            (Some(_), Standing::Proven) if realm.accounts.is_some() => false,
+            (Some(_), Verification::Proven) if realm.accounts.is_some() => false,
             _ => present.allows_anonymous(listener_of(identity), identity.allow_anonymous),
         }
     }

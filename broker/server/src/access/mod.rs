@@ -14,11 +14,11 @@ use std::{
 
 use primer::Node;
 use primer_access::device_secret::looks_like_secret;
-use primer_core::{address::Address, shares::PartyId};
+use primer_core::{address::Address, shares::TenantId};
 
 pub(crate) use self::guard::{Fingerprints, Realm};
 pub use self::{
-    authority::{Asking, Authority, Denial, Ruling},
+    authority::{AuthDecision, Authority, Denial, PendingDecision},
     credential::Credential,
     guard::{AccessError, AccessFiles, AccessOptions, Guard, Loaded},
 };
@@ -39,7 +39,7 @@ pub struct Identity {
     /// Network address of the client.
     pub peer: SocketAddr,
     /// Verification status of the user name.
-    pub standing: Standing,
+    pub verification: Verification,
     /// True if the client is a program on this machine. False for web pages in a local browser, and for clients behind
     /// a proxy that does not report their address.
     pub is_local: bool,
@@ -63,7 +63,7 @@ impl Identity {
     pub fn remote(client_id: Arc<str>, username: Option<Arc<str>>, peer: SocketAddr) -> Self {
         Self {
             client_id,
-            standing: if username.is_some() { Standing::Proven } else { Standing::Claimed },
+            verification: if username.is_some() { Verification::Proven } else { Verification::Claimed },
             username,
             peer,
             is_local: false,
@@ -110,22 +110,22 @@ impl Identity {
         self.client_id.len() + self.username.as_deref().map_or(0, str::len)
     }
 
-    /// Returns the party that pays for what the client leaves in a shared room.
+    /// Returns the tenant that pays for what the client leaves in a shared room.
     #[must_use]
-    pub fn party(&self) -> PartyId {
-        PartyId::of_user(self.proven())
+    pub fn tenant(&self) -> TenantId {
+        TenantId::of_user(self.proven())
     }
 
     /// Returns the user name if it was proven.
     #[must_use]
     pub fn proven(&self) -> Option<&str> {
-        self.username.as_deref().filter(|_| self.standing == Standing::Proven)
+        self.username.as_deref().filter(|_| self.verification == Verification::Proven)
     }
 }
 
 /// Verification status of a user name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum Verification {
     /// Proven by a password or a certificate.
     Proven,
     /// Stated by the client, and not verified.
@@ -175,11 +175,11 @@ pub trait Authenticator: Send + Sync + 'static {
     ///
     /// # Errors
     /// 0x86 for a wrong user name or password, 0x87 for a client that is not allowed to connect.
-    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Standing, ReasonCode>;
+    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Verification, ReasonCode>;
 
     /// Asks the [authorities](Authority) about a client. Returns `None`, or yields `NotMine(None)`, to leave the
     /// decision to [`authenticate`](Self::authenticate). The [`Decider`] has to enforce the grant, as [`Guard`] does.
-    fn consult<'a>(&'a self, _: &'a Node, _: &'a Attempt<'a>) -> Option<Asking<'a>> {
+    fn consult<'a>(&'a self, _: &'a Node, _: &'a Attempt<'a>) -> Option<PendingDecision<'a>> {
         None
     }
 
@@ -290,8 +290,8 @@ fn is_its(owner: &Identity, newcomer: &Identity) -> bool {
 pub struct Anonymous;
 
 impl Authenticator for Anonymous {
-    fn authenticate(&self, _: &Attempt<'_>) -> Result<Standing, ReasonCode> {
-        Ok(Standing::Claimed)
+    fn authenticate(&self, _: &Attempt<'_>) -> Result<Verification, ReasonCode> {
+        Ok(Verification::Claimed)
     }
 
     fn may_take_over(&self, _: &Identity, _: &Identity) -> bool {
@@ -325,13 +325,13 @@ impl Users {
 }
 
 impl Authenticator for Users {
-    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Standing, ReasonCode> {
+    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Verification, ReasonCode> {
         let known = attempt.username.and_then(|name| self.users.get(name));
         // Unknown names take as long as known ones, so that clients cannot find out which names exist.
         let credentials = known.or_else(|| self.users.values().next());
         let is_right = credentials.is_some_and(|c| c.verify(attempt.password.unwrap_or_default()));
         if is_right && known.is_some() && attempt.password.is_some() {
-            return Ok(Standing::Proven);
+            return Ok(Verification::Proven);
         }
         Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD)
     }
@@ -430,7 +430,7 @@ mod tests {
     fn commands_are_taken_from_this_machine_alone() {
         let may = |peer: &str, topic: &str| {
             let peer: SocketAddr = peer.parse().unwrap();
-            let standing = Standing::Claimed;
+            let verification = Verification::Claimed;
             let is_local = is_loopback(peer);
             let is_certified = false;
             let allow_anonymous = None;
@@ -441,7 +441,7 @@ mod tests {
                 client_id,
                 username,
                 peer,
-                standing,
+                verification,
                 is_local,
                 is_certified,
                 allow_anonymous,

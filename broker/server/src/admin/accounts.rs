@@ -112,7 +112,7 @@ impl Context {
             Some((key, value)) => node.backend().call_after_changes(&AwaitEntry { key, value }).await.missing,
             None => Vec::new(),
         };
-        Ok(AccessChanged { missing, is_kept: node.backend().journal().is_some(), warning })
+        Ok(AccessChanged { missing, is_kept: node.backend().storage().is_some(), warning })
     }
 
     /// Checks that this node takes its users or its rules from the cluster, so that a change has an effect.

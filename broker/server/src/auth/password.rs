@@ -7,7 +7,7 @@ use primer_mqtt::ReasonCode;
 
 use super::login_throttle::LoginAttempt;
 use crate::{
-    access::{Attempt, Denial, Grant, Ruling, Standing},
+    access::{Attempt, AuthDecision, Denial, Grant, Verification},
     access_control::AccessControl,
     device_service::DeviceLogin,
     session::hub::Plane,
@@ -27,7 +27,7 @@ pub(crate) struct Admission {
     /// Identifier of a registered device, in place of the client's own.
     pub(crate) client_id: Option<Arc<str>>,
     pub(crate) username: Option<Arc<str>>,
-    pub(crate) standing: Standing,
+    pub(crate) verification: Verification,
     pub(crate) grant: Option<Grant>,
 }
 
@@ -43,23 +43,23 @@ impl Login {
         let attempt = self.attempt();
         let registry = access.devices.service().filter(|_| !attempt.is_certified);
         if let Some(DeviceLogin { names, grant }) = registry.and_then(|one| one.log_in(&attempt)).transpose()? {
-            let standing = if names.is_some() { Standing::Proven } else { Standing::Claimed };
+            let verification = if names.is_some() { Verification::Proven } else { Verification::Claimed };
             let (client_id, username) = names.map_or((None, username), |(id, user)| (Some(id), Some(user)));
-            return Ok(Admission { client_id, username, standing, grant: Some(grant) });
+            return Ok(Admission { client_id, username, verification, grant: Some(grant) });
         }
-        let ruling = match access.authenticator.consult(&plane.node, &attempt) {
+        let decision = match access.authenticator.consult(&plane.node, &attempt) {
             Some(asking) => asking.await,
-            None => Ruling::NotMine(None),
+            None => AuthDecision::NotMine(None),
         };
-        match ruling {
-            Ruling::Yes { user, grant } => {
-                let standing = if user.is_some() { Standing::Proven } else { Standing::Claimed };
+        match decision {
+            AuthDecision::Yes { user, grant } => {
+                let verification = if user.is_some() { Verification::Proven } else { Verification::Claimed };
                 // Rules, events and operators would take an unproven name for the user of that name.
-                Ok(Admission { client_id: None, username: user, standing, grant: Some(grant) })
+                Ok(Admission { client_id: None, username: user, verification, grant: Some(grant) })
             }
-            Ruling::No(denial) | Ruling::NotMine(Some(denial)) => Err(denial),
-            Ruling::NotMine(None) => match self.authenticate(access, turn).await {
-                Ok(standing) => Ok(Admission { client_id: None, username, standing, grant: None }),
+            AuthDecision::No(denial) | AuthDecision::NotMine(Some(denial)) => Err(denial),
+            AuthDecision::NotMine(None) => match self.authenticate(access, turn).await {
+                Ok(verification) => Ok(Admission { client_id: None, username, verification, grant: None }),
                 Err(reason) => Err((reason, "check the user name and the password")),
             },
         }
@@ -71,7 +71,7 @@ impl Login {
         self,
         access: &AccessControl,
         turn: Option<&LoginAttempt<'_>>,
-    ) -> Result<Standing, ReasonCode> {
+    ) -> Result<Verification, ReasonCode> {
         if !access.authenticator.is_slow() {
             return access.authenticator.authenticate(&self.attempt());
         }

@@ -10,7 +10,7 @@ use std::{
 use primer::internal::{
     cluster::Confirmation,
     frontend::SubscriberKey,
-    journal::{CommitId, Move},
+    storage::{CommitId, Move},
 };
 use primer_core::{
     address::Address,
@@ -40,7 +40,7 @@ use crate::{
 
 /// Publish of a remote.
 #[derive(Debug)]
-pub struct Entering<'a> {
+pub struct IncomingPublish<'a> {
     /// Message with the local topic; `None` to acknowledge only.
     pub incoming: Option<Incoming<'a>>,
     /// True if a queue or a log of the remote has dispatched the message. The message is wanted even if it began here.
@@ -80,7 +80,7 @@ impl Inlet {
     }
 
     /// Publishes messages in order. Returns the number of dropped messages by [`Repeat`](super::Repeat).
-    pub fn publish<'a>(&mut self, messages: impl IntoIterator<Item = Entering<'a>>) -> [u64; 3] {
+    pub fn publish<'a>(&mut self, messages: impl IntoIterator<Item = IncomingPublish<'a>>) -> [u64; 3] {
         let hub = &*self.hub;
         let mut repeats = [0; 3];
         let mut batch = Batch::of_read(hub, Arc::clone(&self.identity), &[]);
@@ -94,7 +94,7 @@ impl Inlet {
             is_late: readiness::takes_no_publishes(&hub.plane, &hub.shutdown),
             bridge,
         };
-        for Entering { incoming, is_dispatched, token, note } in messages {
+        for IncomingPublish { incoming, is_dispatched, token, note } in messages {
             let Some(incoming) = incoming.as_ref().filter(|one| !Address::of(&one.topic).needs_connection()) else {
                 token.into_iter().for_each(|token| bridged::acknowledge(&mut self.acks, token));
                 continue;
@@ -135,7 +135,7 @@ impl Inlet {
     /// Returns true if the remote should not be read until the next outcome.
     #[must_use]
     pub fn is_congested(&self) -> bool {
-        !self.stored.is_empty() && self.hub.plane.journal().is_some_and(|journal| journal.store().is_congested())
+        !self.stored.is_empty() && self.hub.plane.storage().is_some_and(|storage| storage.store().is_congested())
     }
 
     /// Returns the reason code for a refusal.
@@ -147,16 +147,16 @@ impl Inlet {
     /// Applies the answers of the store and of other nodes. Returns false if the task has to wait for the next answer.
     fn take_answers(&mut self, cx: &Context<'_>) -> bool {
         let mut has_some = false;
-        if let Some(journal) = self.hub.plane.journal() {
-            while let Some(Decided { commit, value, result }) = self.stored.take_decided(journal) {
+        if let Some(storage) = self.hub.plane.storage() {
+            while let Some(Decided { commit, value, result }) = self.stored.take_decided(storage) {
                 if result.is_err() {
-                    self.hub.uncommitted.take_back_remembered(journal);
+                    self.hub.uncommitted.take_back_remembered(storage);
                 }
-                let answer = || Accepted::by(journal, commit).unwrap_or(Err(Refused::DiskFailed));
+                let answer = || Accepted::by(storage, commit).unwrap_or(Err(Refused::DiskFailed));
                 value.into_iter().for_each(|ack| self.acks.answer(ack, answer()));
                 has_some = true;
             }
-            has_some |= self.stored.first().is_some_and(|commit| !journal.store().wake_when(commit, cx.waker()));
+            has_some |= self.stored.first().is_some_and(|commit| !storage.store().wake_when(commit, cx.waker()));
         }
         while let Some((confirmation, ack)) = self.copied.pop_front_if(|(one, _)| !one.wake_when_complete(cx.waker())) {
             self.acks.answer(ack, Accepted::by(&*confirmation, ()).unwrap_or(Err(Refused::TooFewCopies)));

@@ -17,9 +17,9 @@ use primer::{
 use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mqtt::codec::packet::QoS;
 
-pub use self::inlet::{Entering, Inlet};
+pub use self::inlet::{IncomingPublish, Inlet};
 use crate::{
-    access::{Action, BRIDGE_PREFIX, Identity, Reading, Standing},
+    access::{Action, BRIDGE_PREFIX, Identity, Reading, Verification},
     limits::SWEEP_SLICE,
     loops::{Exit, Passage},
     options::Options,
@@ -44,7 +44,7 @@ impl Bridging {
             client_id: format!("{BRIDGE_PREFIX}{name}").into(),
             username: Some(format!("bridge/{name}").into()),
             peer: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-            standing: Standing::Proven,
+            verification: Verification::Proven,
             is_local: false,
             is_certified: false,
             allow_anonymous: None,

@@ -8,7 +8,7 @@ use primer::internal::{
         delivery::{self, Outcome},
         last_values::Recipient,
     },
-    journal::CommitId,
+    storage::CommitId,
 };
 use primer_core::commit::{Durable, Refused};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
@@ -51,9 +51,9 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     let mut commit = None;
     if waiting.iter().chain(&needing_all_copies).any(|(_, taken)| taken.awaits_store) {
         commit = batch.submit_awaited(hub);
-    } else if let Some(journal) = hub.plane.journal().filter(|_| !batch.draft.is_empty() && batch.moved.is_empty()) {
+    } else if let Some(storage) = hub.plane.storage().filter(|_| !batch.draft.is_empty() && batch.moved.is_empty()) {
         // A copy that is done before the next commit never touches the flash.
-        journal.store().note(std::mem::take(&mut batch.draft));
+        storage.store().note(std::mem::take(&mut batch.draft));
     }
     batch.finish(hub);
     cluster.answer(&answers);
@@ -147,13 +147,13 @@ async fn answer_later(
 ) {
     let mut stored = Ok(());
     let mut answers = Vec::new();
-    if let Some((journal, commit)) = hub.plane.journal().zip(commit) {
+    if let Some((storage, commit)) = hub.plane.storage().zip(commit) {
         tokio::select! {
             biased;
-            _ = journal.store().ended(commit) => {}
-            () = journal.hung(), if may_give_up => {}
+            _ = storage.store().ended(commit) => {}
+            () = storage.hung(), if may_give_up => {}
         }
-        stored = journal.outcome(commit).unwrap_or(Err(Refused::DiskFailed));
+        stored = storage.outcome(commit).unwrap_or(Err(Refused::DiskFailed));
     }
     let code = |why| refusal::code_of(&hub.settings, why).0;
     let (here, further): (Vec<_>, Vec<_>) = messages.into_iter().partition(|(_, taken)| taken.elsewhere.is_empty());

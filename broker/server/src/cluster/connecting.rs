@@ -30,7 +30,7 @@ use crate::{
         SessionState, SharedSession,
         hub::{Hub, Plane},
         replication_state::Replication,
-        user_budget::Parties,
+        user_budget::Tenants,
         will::Will,
     },
 };
@@ -55,9 +55,9 @@ pub(crate) async fn await_nodes(
 }
 
 /// Charges the user of a client with the rows about the connection. Large rows wait for the user's share of the links.
-pub(crate) async fn use_links(plane: &Plane, parties: &Parties, identity: &Identity, will: Option<&Will>) {
+pub(crate) async fn use_links(plane: &Plane, tenants: &Tenants, identity: &Identity, will: Option<&Will>) {
     let Some(cluster) = plane.node.cluster() else { return };
-    let share = parties.link_share(identity);
+    let share = tenants.link_share(identity);
     // The will crosses twice: in its row, and when it is published.
     let will_bytes = will.map_or(0, |will| 2 * will.bytes());
     let bytes = CONNECTION_ROW_BYTES + identity.client_id.len() + will_bytes;

@@ -73,7 +73,7 @@ pub(crate) fn explain(plane: &Plane, objection: Objection) -> String {
 
 /// Hands over what cannot wait for the next start, for `patience` at most. Other nodes take over the rest later.
 pub(crate) async fn before_stop(hub: &Hub, cluster: &Cluster, patience: Duration) {
-    if hub.plane.journal().is_some() && !hub.replication.is_draining() {
+    if hub.plane.storage().is_some() && !hub.replication.is_draining() {
         cluster.change_member(|member| {
             member.is_draining = true;
             member.is_restarting = true;

@@ -45,7 +45,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
     while !cluster.has_ended() {
         let now_ms = hub.plane.clock.now_ms();
         update_packet_ids(&hub.replication, &cluster);
-        let failed = hub.plane.journal().and_then(|journal| journal.store().last_failed());
+        let failed = hub.plane.storage().and_then(|storage| storage.store().last_failed());
         if std::mem::replace(&mut last_failed, failed) != failed {
             hub.registry.all().iter().for_each(|session| session.lock().lose_withdrawn(&hub.plane, &hub.replication));
         }

@@ -11,17 +11,17 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::{
     limits::YIELD_BYTES_MAX,
-    session::{disconnect_reason::Ending, user_budget::Membership},
+    session::{disconnect_reason::Ending, user_budget::TenantAccount},
 };
 
 /// Packet type of PUBLISH, in the upper half of a packet's first byte.
 const PUBLISH: u8 = 3;
 
-/// Charges for the start of a packet, on the budgets of the node and of the client's party.
+/// Charges for the start of a packet, on the budgets of the node and of the client's tenant.
 #[derive(Debug, Default)]
 pub(super) struct InputCharges {
     pub(super) node: Charge,
-    pub(super) party: Membership,
+    pub(super) tenant: TenantAccount,
 }
 
 /// Returns true for short input that starts with a publish. If several connections become readable together, the

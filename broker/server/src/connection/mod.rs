@@ -9,7 +9,7 @@ pub(crate) mod admitted;
 mod input;
 mod limiter;
 mod link_use;
-mod pace;
+mod publish_pattern;
 mod steps;
 pub(crate) mod task;
 
@@ -25,8 +25,8 @@ use primer::{
     drops::Reason,
     internal::{
         cluster::Confirmation,
-        frontend::Journal,
-        journal::{CommitId, QueueId},
+        frontend::NodeStorage,
+        storage::{CommitId, QueueId},
     },
 };
 use primer_core::{commit::Accepted, pending::Decided};
@@ -69,7 +69,7 @@ use crate::{
     replication::replicas,
     session::{
         SessionState, SharedSession, buffers, consume,
-        disconnect_reason::{Ending, Farewell},
+        disconnect_reason::{Ending, WillAction},
         hub::Hub,
     },
     stats::traffic::AckTimer,
@@ -100,8 +100,8 @@ pub(crate) struct Connection<S> {
     limiter: Option<Box<Limiter>>,
     /// Use of the links to other nodes; `None` without a cluster.
     link_use: Option<Box<LinkUse>>,
-    /// Pace of the client's publishes; `None` without a store, and until a publish needs an answer.
-    pace: Option<Box<pace::Pace>>,
+    /// Pattern of the client's publishes; `None` without a store, and until a publish needs an answer.
+    pattern: Option<Box<publish_pattern::PublishPattern>>,
     /// Queue of the session in the store; `None` unless the session is persistent.
     queue: Option<QueueId>,
     /// Name for the broker behind a client that has set the bridge bit.
@@ -144,7 +144,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             has_heard: false,
             limiter,
             link_use: None,
-            pace: None,
+            pattern: None,
             queue,
             has_let_go: false,
             reloads,
@@ -384,7 +384,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let growth = READ_BUFFER_BYTES.max(carried / 4);
         if self.activity.pending.capacity() < carried + READ_BUFFER_BYTES {
             let charges = self.activity.charges.get_or_insert_default();
-            if carried > READ_BUFFER_BYTES && growth >= charges.party.room(&self.hub.plane.budget) {
+            if carried > READ_BUFFER_BYTES && growth >= charges.tenant.room(&self.hub.plane.budget) {
                 let why = "no memory for a large packet".to_owned();
                 return Poll::Ready(Err(Ending::told(ReasonCode::QUOTA_EXCEEDED, Some(why))));
             }
@@ -430,10 +430,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let bytes = self.activity.pending.capacity();
         let charges = self.activity.charges.get_or_insert_default();
         charges.node.set(&self.hub.plane.budget, bytes);
-        if bytes > READ_BUFFER_BYTES && !charges.party.has_party() {
-            charges.party.join(&self.hub.parties, &self.identity);
+        if bytes > READ_BUFFER_BYTES && !charges.tenant.has_tenant() {
+            charges.tenant.join(&self.hub.tenants, &self.identity);
         }
-        charges.party.set(bytes);
+        charges.tenant.set(bytes);
     }
 
     fn is_paused(&mut self, cx: &mut Context<'_>) -> bool {
@@ -511,8 +511,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if awaits_nodes && !self.activity.may_sleep_until_confirmed(cx.waker()) {
             return false;
         }
-        match (waits_for, self.hub.plane.journal()) {
-            (Some(commit), Some(journal)) => journal.store().wake_when(commit, cx.waker()),
+        match (waits_for, self.hub.plane.storage()) {
+            (Some(commit), Some(storage)) => storage.store().wake_when(commit, cx.waker()),
             _ => true,
         }
     }
@@ -536,8 +536,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Ok(());
         }
         let hub = Arc::clone(&self.hub);
-        let Some(journal) = hub.plane.journal() else { return Ok(()) };
-        let has_acks = self.count_durable(journal);
+        let Some(storage) = hub.plane.storage() else { return Ok(()) };
+        let has_acks = self.count_durable(storage);
         if has_acks {
             self.note_answer();
         } else if self.queue.is_none() {
@@ -553,7 +553,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         };
         let could_replay = retained_replay::can_advance(state);
         let released = match &mut state.durable {
-            Some(durable) => durable.release(journal, &mut state.active.outbox),
+            Some(durable) => durable.release(storage, &mut state.active.outbox),
             None => Ok(()),
         };
         let can_resume_replay = !could_replay && retained_replay::can_advance(state);
@@ -568,21 +568,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Records the time of answers from the store or from other nodes.
     fn note_answer(&mut self) {
-        if let Some(pace) = &mut self.pace {
-            pace.on_answer(self.hub.plane.clock.now_ms());
+        if let Some(pattern) = &mut self.pattern {
+            pattern.on_answer(self.hub.plane.clock.now_ms());
         }
     }
 
     /// Applies the results of ended commits to the waiting acknowledgements. Returns true if there were any.
-    fn count_durable(&mut self, journal: &Journal) -> bool {
+    fn count_durable(&mut self, storage: &NodeStorage) -> bool {
         let mut has_some = false;
-        while let Some(Decided { commit, value: acks, result }) = self.activity.awaiting.take_decided(journal) {
+        while let Some(Decided { commit, value: acks, result }) = self.activity.awaiting.take_decided(storage) {
             if result.is_err() {
-                self.hub.uncommitted.take_back_remembered(journal);
+                self.hub.uncommitted.take_back_remembered(storage);
             }
             for ack in acks {
                 // One proof for each publish. The outcome of an ended commit never changes.
-                if let Some(answer) = Accepted::by(journal, commit) {
+                if let Some(answer) = Accepted::by(storage, commit) {
                     self.activity.acks.answer(ack, answer);
                     has_some = true;
                 }
@@ -594,7 +594,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns true if reading from the client must pause until the store has caught up.
     fn is_ahead_of_the_store(&self) -> bool {
         !self.activity.awaiting.is_empty()
-            && self.hub.plane.journal().is_some_and(|journal| journal.store().is_congested())
+            && self.hub.plane.storage().is_some_and(|storage| storage.store().is_congested())
     }
 
     /// Returns the first commit that the connection or its session waits for.
@@ -611,14 +611,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// session without open publishes.
     async fn await_store(&mut self) {
         let hub = Arc::clone(&self.hub);
-        let (Some(commit), Some(journal)) = (self.activity.awaiting.last(), hub.plane.journal()) else { return };
+        let (Some(commit), Some(storage)) = (self.activity.awaiting.last(), hub.plane.storage()) else { return };
         // The connection ends even without the answer.
         tokio::select! {
             biased;
-            _ = timeout(STORE_PATIENCE, journal.store().ended(commit)) => {}
-            () = journal.hung() => {}
+            _ = timeout(STORE_PATIENCE, storage.store().ended(commit)) => {}
+            () = storage.hung() => {}
         }
-        if self.count_durable(journal) {
+        if self.count_durable(storage) {
             let mut guard = self.session.lock();
             // The connection is ending, so that a refusal needs no DISCONNECT.
             let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
@@ -711,7 +711,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.trace(&last);
         self.has_let_go = true;
         self.limiter = None; // the limiter has the client's place in its quotas
-        end::let_go(&self.hub, &self.session, ending.farewell, ending.session_expiry_s, || {
+        end::let_go(&self.hub, &self.session, ending.will_action, ending.session_expiry_s, || {
             events::disconnected(&self.hub, &self.session, &self.identity, &ending);
         });
         let speaks = ending.tell.is_some();
@@ -745,7 +745,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns the terms for a read of `len` bytes, and tells the batch whose share it uses.
     fn admit_to_links(&mut self, batch: &mut Batch<'_>, len: usize) -> Admission {
         let Some(cluster) = self.hub.plane.node.cluster() else { return Admission::default() };
-        let first_use = || Box::new(LinkUse::new(self.hub.parties.link_share(&self.identity)));
+        let first_use = || Box::new(LinkUse::new(self.hub.tenants.link_share(&self.identity)));
         self.link_use.get_or_insert_with(first_use).admit(cluster, batch, len)
     }
 
@@ -869,7 +869,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             used += parsed.used;
             // The flush makes TCP acknowledge the input, for which the client's next packet may wait.
             self.activity.is_unflushed |= parsed.awaits_answers;
-            self.observe_pace(&mut batch, tally.answerable() - answerable_before);
+            self.observe_pattern(&mut batch, tally.answerable() - answerable_before);
             let is_overdue = used > parsed.used && batch.is_overdue(&hub.plane);
             let mut result = blocking::run(is_overdue, || self.carry_out(&mut batch, &steps));
             STEPS.set(recycle(steps));
@@ -905,10 +905,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Sets the patience of the batch, after `new` publishes at QoS 1 and 2. Only a store needs the patience.
-    fn observe_pace(&mut self, batch: &mut Batch<'_>, new: u64) {
-        if new > 0 && self.hub.plane.journal().is_some() {
-            let pace = self.pace.get_or_insert_default();
-            batch.patience = pace.on_publishes(batch.now_ms, self.activity.acks.len(), new as usize);
+    fn observe_pattern(&mut self, batch: &mut Batch<'_>, new: u64) {
+        if new > 0 && self.hub.plane.storage().is_some() {
+            let pattern = self.pattern.get_or_insert_default();
+            batch.patience = pattern.on_publishes(batch.now_ms, self.activity.acks.len(), new as usize);
         }
     }
 
@@ -1049,9 +1049,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 Step::Authenticate(outcome) => ending = self.authenticate_again(outcome).err(),
                 Step::Disconnect { with_will, session_expiry_s } => {
-                    let farewell = if *with_will { Farewell::WithWill } else { Farewell::Clean };
+                    let will_action = if *with_will { WillAction::WithWill } else { WillAction::Clean };
                     let why = "the client said goodbye".to_owned();
-                    ending = Some(Ending { farewell, tell: None, why, session_expiry_s: *session_expiry_s });
+                    ending = Some(Ending { will_action, tell: None, why, session_expiry_s: *session_expiry_s });
                 }
                 Step::Nothing | Step::Credit | Step::Delivered { .. } => {}
             }
@@ -1132,13 +1132,13 @@ impl<S> Drop for Connection<S> {
     fn drop(&mut self) {
         if let Some(mut charges) = self.activity.take_charges() {
             charges.node.set(&self.hub.plane.budget, 0);
-            charges.party.set(0);
+            charges.tenant.set(0);
         }
         if !self.has_let_go {
             let report = || {
                 events::departed(&self.hub.access, &self.hub.shutdown, &self.session, &self.identity, events::CLOSED);
             };
-            end::let_go(&self.hub, &self.session, Farewell::WithWill, None, report);
+            end::let_go(&self.hub, &self.session, WillAction::WithWill, None, report);
         }
     }
 }

@@ -105,7 +105,7 @@ impl Audit {
         }
         let tables = tables(node);
         tables.iter().for_each(make_room);
-        node.backend().journal().is_some() && tables.iter().any(KeyedTable::has_unsaved)
+        node.backend().storage().is_some() && tables.iter().any(KeyedTable::has_unsaved)
     }
 
     /// Writes the numbers of the repetitions, which have cost no write so far.
@@ -122,13 +122,13 @@ impl Audit {
             let _turn = self.saving.lock().await;
             let unsaved: Vec<KeyedTable> = tables(node).into_iter().filter(KeyedTable::has_unsaved).collect();
             // A draft that the store refuses would fail the messages of publishers in the same commit.
-            if unsaved.is_empty() || node.backend().journal().is_none_or(|journal| journal.takes_writes().is_err()) {
+            if unsaved.is_empty() || node.backend().storage().is_none_or(|storage| storage.takes_writes().is_err()) {
                 return;
             }
             let mut step = node.transaction();
             let mut saving = Saving::default();
             for table in &unsaved {
-                saving.add(table, [], &mut step.along().draft);
+                saving.add(table, [], &mut step.joint().draft);
             }
             if step.commit().await.is_ok() {
                 saving.durable();

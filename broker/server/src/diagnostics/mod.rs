@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::OnceLock};
 use parking_lot::Mutex;
 use primer::{
     Node,
-    internal::{cluster::NodeId, frontend::Clock, journal::Report},
+    internal::{cluster::NodeId, frontend::Clock, storage::Report},
 };
 
 use self::{

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use primer::{
     drops::Reason,
-    internal::journal::{Change, CommitId, Draft},
+    internal::storage::{Change, CommitId, Draft},
 };
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
     session::{
         SharedSession,
         consume::lease::Leaving,
-        disconnect_reason::Farewell,
+        disconnect_reason::WillAction,
         hub::Hub,
         state::attachment::Attachment,
         will::{Due, StoredWill},
@@ -34,7 +34,7 @@ use crate::{
 pub(crate) fn let_go(
     hub: &Hub,
     session: &Arc<SharedSession>,
-    farewell: Farewell,
+    will_action: WillAction,
     session_expiry_s: Option<u32>,
     told: impl FnOnce(),
 ) {
@@ -45,17 +45,17 @@ pub(crate) fn let_go(
     if let Some(seconds) = session_expiry_s {
         state.lifetime.set_expiry_s(seconds.min(hub.settings.options().protocol.session_expiry_max_s));
     }
-    let leaving = match farewell {
+    let leaving = match will_action {
         _ if hub.shutdown.is_stopping() => Leaving::Dismissed,
-        Farewell::Clean => Leaving::Goodbye,
-        Farewell::WithWill => Leaving::Lost,
+        WillAction::Clean => Leaving::Goodbye,
+        WillAction::WithWill => Leaving::Lost,
     };
     state.detach(hub, now_ms, leaving);
     session.note_room(state);
     let expiry_s = state.lifetime.expiry_s();
-    let due = delay::take_or_schedule(&hub.timers, state, &session.client_id, farewell, now_ms);
+    let due = delay::take_or_schedule(&hub.timers, state, &session.client_id, will_action, now_ms);
     let queue = state.durable.as_ref().map(|durable| durable.queue);
-    let is_over = farewell == Farewell::Clean || due.is_some();
+    let is_over = will_action == WillAction::Clean || due.is_some();
     drop(guard);
     told();
     let mut batch = Batch::of_task(hub);
@@ -120,10 +120,10 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
             (None, None) => StoredWill::Nothing,
         };
         due::publish(Due::new(Arc::clone(&session.client_id), will, store), hub, &mut batch);
-    } else if let (Some(queue), Some(journal)) = (will_queue, hub.plane.journal()) {
+    } else if let (Some(queue), Some(storage)) = (will_queue, hub.plane.storage()) {
         let mut draft = Draft::default();
         draft.change(Change::Drop(queue)); // the client has disconnected cleanly
-        journal.store().note(draft);
+        storage.store().note(draft);
     }
     rows.into_iter().for_each(|rows| rows.end(session));
     // The end of a persistent session is synced, because a client may be told of it.
@@ -149,11 +149,11 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
     let (_, stored) = state.end(hub);
     let subscriptions = state.subscriptions.take();
     drop(state);
-    if let Some((mut stored, journal)) = stored.zip(hub.plane.journal()) {
+    if let Some((mut stored, storage)) = stored.zip(hub.plane.storage()) {
         let mut draft = Draft::default();
         stored.durable.move_changes(&mut draft);
         draft.change(Change::Drop(stored.durable.queue));
-        journal.store().note(draft);
+        storage.store().note(draft);
     }
     unregister(hub, session, subscriptions);
     true

@@ -22,7 +22,7 @@ use crate::{
     replication::event_order,
     session::{
         SharedSession,
-        disconnect_reason::{Ending, Farewell},
+        disconnect_reason::{Ending, WillAction},
         hub::Hub,
         state::attachment::Connected,
     },
@@ -134,7 +134,7 @@ pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identi
         tracing::info!("Client {} disconnected: {}.", client_id.escape_debug(), ending.why);
     }
     let reason = match &ending.tell {
-        None if ending.farewell == Farewell::Clean => "normal",
+        None if ending.will_action == WillAction::Clean => "normal",
         None => CLOSED,
         Some((ReasonCode::SESSION_TAKEN_OVER, _)) => TAKEN_OVER,
         Some((ReasonCode::KEEP_ALIVE_TIMEOUT, _)) => "keepalive_timeout",

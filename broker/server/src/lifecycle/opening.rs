@@ -14,8 +14,8 @@ use std::{sync::Arc, task::Poll, time::Duration};
 
 use primer::internal::{
     cluster::Confirmation,
-    frontend::Journal,
-    journal::{Change, CommitId, Draft, QueueId},
+    frontend::NodeStorage,
+    storage::{Change, CommitId, Draft, QueueId},
 };
 use primer_core::{
     backlog::Backlog,
@@ -70,7 +70,7 @@ const HELD: NotOpened =
     NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, "another connection did not let go of the session in time");
 
 /// Connection that requests a session.
-pub(crate) struct Entering<'e> {
+pub(crate) struct SessionRequest<'e> {
     pub(crate) hub: &'e Hub,
     pub(crate) identity: &'e Arc<Identity>,
     pub(crate) terms: &'e Terms,
@@ -118,12 +118,12 @@ enum Attempt {
 }
 
 /// Place among the connections that wait for a session, until dropped.
-struct Claim<'c> {
+struct Waiter<'c> {
     session: &'c SharedSession,
     accepted: u64,
 }
 
-impl<'c> Claim<'c> {
+impl<'c> Waiter<'c> {
     fn new(session: &'c SharedSession, accepted: u64) -> Self {
         session.lock().connections.add_waiting(accepted);
         session.changed.notify_waiters(); // older connections give up
@@ -131,7 +131,7 @@ impl<'c> Claim<'c> {
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         self.session.lock().connections.remove_waiting(self.accepted);
         self.session.changed.notify_waiters();
@@ -164,7 +164,7 @@ impl Drop for Reserved<'_> {
     }
 }
 
-impl Entering<'_> {
+impl SessionRequest<'_> {
     /// Opens the session and writes the CONNACK into its buffer.
     ///
     /// # Errors
@@ -186,7 +186,7 @@ impl Entering<'_> {
         if authorization::is_anothers(self.hub, &session.lock(), self.identity) {
             return Err(ANOTHERS); // before connections that wait are affected
         }
-        let _claim = Claim::new(session, self.arrival.accepted);
+        let _waiter = Waiter::new(session, self.arrival.accepted);
         let_others_run().await; // lets simultaneous connections add their claims
         loop {
             if self.hub.shutdown.is_stopping() {
@@ -199,7 +199,7 @@ impl Entering<'_> {
                 Attempt::Opened => return Ok(true),
                 Attempt::Again => return Ok(false),
                 Attempt::Anothers => return Err(ANOTHERS),
-                Attempt::Overtaken(farewell) => return Err(NotOpened::Overtaken(farewell)),
+                Attempt::Overtaken(will_action) => return Err(NotOpened::Overtaken(will_action)),
                 Attempt::Held => {
                     if tokio::time::timeout_at(deadline, changed).await.is_err() {
                         return Err(HELD);
@@ -221,9 +221,9 @@ impl Entering<'_> {
                         return Err(NOT_STORED);
                     }
                     if self.is_overtaken(&state) {
-                        let farewell = self.greet_and_leave(&state);
+                        let will_action = self.greet_and_leave(&state);
                         drop(state);
-                        return Err(NotOpened::Overtaken(farewell));
+                        return Err(NotOpened::Overtaken(will_action));
                     }
                     if self.is_after_others(&state) {
                         continue; // drops the reservation
@@ -242,14 +242,14 @@ impl Entering<'_> {
     }
 
     async fn is_durable(&self, commit: CommitId) -> bool {
-        match self.hub.plane.journal() {
-            Some(journal) => journal.store().ended(commit).await,
+        match self.hub.plane.storage() {
+            Some(storage) => storage.store().ended(commit).await,
             None => true,
         }
     }
 
     fn is_read_only(&self) -> bool {
-        self.hub.plane.journal().is_some_and(Journal::is_read_only)
+        self.hub.plane.storage().is_some_and(NodeStorage::is_read_only)
     }
 
     /// Returns true if a newer connection has the session, or requests the session while this connection has no other
@@ -327,7 +327,7 @@ impl Entering<'_> {
         let state = &mut *guard;
         state.connections.begin(arrival.accepted, arrival.answered());
         let proof = commit_opening(state.is_established(), &state.active.queue);
-        state.memory.join(&hub.parties, identity);
+        state.memory.join(&hub.tenants, identity);
         let is_another = state.rights.set_reader(identity);
         state.attach(Arc::clone(identity), terms, will.cloned().map(Box::new));
         state.visit = Some(Visit::begin(hub.plane.clock.unix_ms(), terms));
@@ -366,16 +366,16 @@ fn store_opening(
     terms: &Terms,
     will: Option<&Will>,
 ) -> Option<CommitId> {
-    let journal = plane.journal()?;
+    let storage = plane.storage()?;
     replicas::ensure_stored(plane, registry, state);
     if state.durable.is_none() && terms.session_expiry_s == 0 {
-        state.will.set_queue(will.map(|will| keep_will(journal, identity, will)));
+        state.will.set_queue(will.map(|will| keep_will(storage, identity, will)));
         return None;
     }
     let mut is_new = false;
     if state.durable.is_none() {
         is_new = true;
-        state.durable = Some(Box::new(Durable::define(journal, session)));
+        state.durable = Some(Box::new(Durable::define(storage, session)));
     }
     let has_will = state.will.is_some();
     let is_established = state.is_established();
@@ -387,7 +387,7 @@ fn store_opening(
         || has_new_rights
         || has_will
         || will.is_some()
-        || durable.is_unsettled(journal);
+        || durable.is_unsettled(storage);
     durable.put(schema::EXPIRY.into(), terms.session_expiry_s.to_le_bytes().into());
     durable.remove(schema::GONE_AT.into());
     durable.put(schema::USER.into(), schema::identity(identity).into());
@@ -398,21 +398,21 @@ fn store_opening(
         None => {}
     }
     if has_changed {
-        return Some(durable.submit(journal));
+        return Some(durable.submit(storage));
     }
-    durable.note(journal);
+    durable.note(storage);
     None
 }
 
 /// Stores the will of a session that ends with its connection, in case the process ends before the client disconnects.
 /// At QoS 0 nobody waits for the commit, because no publish of the client is durable before it.
-fn keep_will(journal: &Journal, identity: &Identity, will: &Will) -> QueueId {
-    let queue = journal.store().new_queue();
+fn keep_will(storage: &NodeStorage, identity: &Identity, will: &Will) -> QueueId {
+    let queue = storage.store().new_queue();
     let mut draft = Draft::default();
     draft.change(Change::Define { queue, name: schema::connection_name(&identity.client_id) });
     draft.change(Change::Put { queue, key: schema::USER.into(), value: schema::identity(identity).into() });
     draft.change(Change::Put { queue, key: schema::WILL.into(), value: will.to_stored() });
-    journal.store().note(draft);
+    storage.store().note(draft);
     queue
 }
 
@@ -423,17 +423,17 @@ pub(crate) fn await_stored_will(hub: &Arc<Hub>, session: &SharedSession) {
     if !state.will.has_queue() || !state.will.get().is_some_and(Will::is_at_least_once) {
         return;
     }
-    let Some(commit) = hub.plane.journal().and_then(Journal::sync_unless_never) else { return };
+    let Some(commit) = hub.plane.storage().and_then(NodeStorage::sync_unless_never) else { return };
     let stored = Confirmation::of(1);
     state.attachment.add_gate([Arc::clone(&stored)]);
     let hub = Arc::clone(hub);
     primer::internal::system::spawn(async move {
-        if let Some(journal) = hub.plane.journal() {
+        if let Some(storage) = hub.plane.storage() {
             let has_other_nodes = hub.replication.view().others().next().is_some();
             tokio::select! {
                 biased;
-                _ = journal.store().ended(commit) => {}
-                () = journal.hung(), if has_other_nodes => {}
+                _ = storage.store().ended(commit) => {}
+                () = storage.hung(), if has_other_nodes => {}
             }
         }
         stored.confirm(Ok(()));

@@ -18,7 +18,7 @@ use crate::{
     transport::{
         Tls,
         origin::{Counted, Listener, Origin, Stream},
-        silent_peers::{Heard, Listened},
+        silent_peers::{ActivityFlag, ActivityStream},
     },
 };
 
@@ -77,8 +77,8 @@ where
     let deadline = Instant::now() + acceptor.hub.settings.options().connect_timeout; // for everything before the session
     let Some(counted) = count(&acceptor.hub, &origin.listener) else { return };
     let acceptor = Arc::clone(acceptor);
-    let heard = Heard::default();
-    let stream = Listened::new(stream, heard.clone());
+    let heard = ActivityFlag::default();
+    let stream = ActivityStream::new(stream, heard.clone());
     primer::internal::system::spawn(async move {
         let arrival = Arc::clone(&origin.arrival);
         let entering = arrival.note_in(async {

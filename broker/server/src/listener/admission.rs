@@ -6,7 +6,7 @@ use primer_mqtt::ReasonCode;
 
 use super::connect_packet::Request;
 use crate::{
-    access::{Denial, Grant, Identity, Issuer, Standing},
+    access::{Denial, Grant, Identity, Issuer, Verification},
     bans,
     quotas::Permit,
     session::{hub::Hub, will::Will},
@@ -18,14 +18,14 @@ pub(super) fn judge(
     hub: &Hub,
     request: &mut Request,
     origin: &Origin,
-    standing: Standing,
+    verification: Verification,
     mut grant: Option<Grant>,
 ) -> Result<(Identity, Option<Permit>), Denial> {
     if origin.listener.names_clients_by_user() && grant.as_ref().is_none_or(|grant| grant.issuer != Issuer::Registry) {
         let why = "clients are named by their user names here, and there is none";
         request.client_id = request.username.clone().ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
     }
-    let mut identity = identity(request, origin, standing);
+    let mut identity = identity(request, origin, verification);
     if hub.access.authenticator.is_realm(origin.listener.name()) {
         grant.get_or_insert_with(|| Grant::new(Issuer::Groups)).realm = Some(origin.listener.name().to_owned());
     }
@@ -42,7 +42,7 @@ pub(super) fn judge(
     if !Will::admit(hub, &identity, &mut request.will) {
         return Err((ReasonCode::NOT_AUTHORIZED, "the will's topic"));
     }
-    if hub.registry.get(&identity.client_id).is_none() && hub.parties.is_greedy(&hub.plane.budget, &identity) {
+    if hub.registry.get(&identity.client_id).is_none() && hub.tenants.is_greedy(&hub.plane.budget, &identity) {
         let why = "the sessions of this user, or of this address, have their share of the memory";
         return Err((ReasonCode::QUOTA_EXCEEDED, why));
     }
@@ -50,12 +50,12 @@ pub(super) fn judge(
     Ok((identity, permit.map_err(|why| (ReasonCode::QUOTA_EXCEEDED, why))?))
 }
 
-pub(crate) fn identity(request: &Request, origin: &Origin, standing: Standing) -> Identity {
+pub(crate) fn identity(request: &Request, origin: &Origin, verification: Verification) -> Identity {
     Identity {
         client_id: Arc::clone(&request.client_id),
         username: request.username.clone(),
         peer: origin.peer,
-        standing,
+        verification,
         is_local: origin.is_local,
         is_certified: origin.certified.is_some() && request.terms.authentication_method.is_none(),
         allow_anonymous: origin.listener.allow_anonymous(),

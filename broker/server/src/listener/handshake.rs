@@ -21,7 +21,7 @@ use super::{
     readiness,
 };
 use crate::{
-    access::{Denial, Grant, Identity, Standing, without_secret},
+    access::{Denial, Grant, Identity, Verification, without_secret},
     access_control::AccessControl,
     accounts::new_node,
     auth::{
@@ -35,7 +35,7 @@ use crate::{
         incidents::{CONNECT_REFUSED, Event},
         model::Kind,
     },
-    lifecycle::opening::{self, Entering, NotOpened},
+    lifecycle::opening::{self, NotOpened, SessionRequest},
     limits::{CONNECT_BYTES_MAX, LINGER, STRANGER_BYTES_FREE},
     loops::VIA,
     quotas::Permit,
@@ -79,7 +79,7 @@ pub(crate) async fn shake(
     let asked_at = hub.access.changes();
 
     let mut last_data = None;
-    let mut admission = (Standing::Proven, None);
+    let mut admission = (Verification::Proven, None);
     let turn = wait_for_turn(acceptor, &request, origin).await;
     if request.terms.authentication_method.is_none() {
         match admit(&hub.plane, &hub.access, &mut request, origin, turn).await {
@@ -104,8 +104,8 @@ pub(crate) async fn shake(
             Err(other) => return Err(other), // an aborted exchange reveals nothing about the password
         }
     }
-    let (standing, grant) = admission;
-    let (identity, permit) = match judge(hub, &mut request, origin, standing, grant) {
+    let (verification, grant) = admission;
+    let (identity, permit) = match judge(hub, &mut request, origin, verification, grant) {
         Ok((identity, permit)) => (Arc::new(identity), permit),
         Err((reason, why)) => return refuse(hub, stream, &request, origin, reason, why).await,
     };
@@ -119,8 +119,8 @@ pub(crate) async fn shake(
             Ok(admitted(request, session, identity, permit, buffer))
         }
         Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, &request, origin, reason, why).await,
-        Err(NotOpened::Overtaken(farewell)) => {
-            say_last(stream, &farewell).await?;
+        Err(NotOpened::Overtaken(will_action)) => {
+            say_last(stream, &will_action).await?;
             Err(Refusal::Overtaken)
         }
     }
@@ -168,7 +168,7 @@ async fn open(
         if let Some(why) = readiness::refusal(hub, identity, terms.session_expiry_s) {
             return Err(NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, why));
         }
-        Box::pin(connecting::use_links(&hub.plane, &hub.parties, identity, will)).await;
+        Box::pin(connecting::use_links(&hub.plane, &hub.tenants, identity, will)).await;
         if !client_ids::is_fresh(identity, terms)
             && Box::pin(client_ids::is_anothers_elsewhere(&hub.plane, &hub.registry, identity)).await
         {
@@ -178,7 +178,8 @@ async fn open(
     }
     let limits = &request.limits;
     let prefetch = request.prefetch;
-    let session = Entering { hub, identity, terms, limits, will, greeting, prefetch, arrival, has_more }.open().await?;
+    let session =
+        SessionRequest { hub, identity, terms, limits, will, greeting, prefetch, arrival, has_more }.open().await?;
     connecting::opened(hub, &session, identity, terms);
     opening::await_stored_will(hub, &session);
     Ok(session)
@@ -193,7 +194,7 @@ async fn refuse(
     why: &'static str,
 ) -> Result<Admitted, Refusal> {
     let terms = &request.terms;
-    let mut shown = identity(request, origin, Standing::Claimed);
+    let mut shown = identity(request, origin, Verification::Claimed);
     shown.client_id = without_secret(&shown.client_id).into();
     shown.username = shown.username.as_deref().map(|name| without_secret(name).into());
     hub.diagnostics.note(&Event::of(Kind::Refusal, &shown, CONNECT_REFUSED, &format!("{reason}: {why}")));
@@ -318,7 +319,7 @@ pub(super) async fn admit(
     request: &mut Request,
     origin: &Origin,
     turn: Option<LoginAttempt<'_>>,
-) -> Result<(Standing, Option<Grant>), Denial> {
+) -> Result<(Verification, Option<Grant>), Denial> {
     let username = request.username.clone();
     // An authority has to judge the client identifier that the session will have.
     let by_user = username.clone().filter(|_| origin.listener.names_clients_by_user());
@@ -332,7 +333,7 @@ pub(super) async fn admit(
     let is_stranger = admitted.as_ref().is_ok_and(|one| one.grant.as_ref().is_some_and(Grant::is_to_provision));
     let outcome = admitted.as_ref().map(drop).map_err(|denial| denial.0);
     end_turn(turn.filter(|_| !is_stranger), outcome, ReasonCode::BAD_USER_NAME_OR_PASSWORD);
-    let Admission { client_id, username, standing, grant } = admitted?;
+    let Admission { client_id, username, verification, grant } = admitted?;
     request.username = username;
     if is_stranger {
         request.client_id = assigned_id().map_err(|reason| (reason, NO_IDENTIFIER))?;
@@ -341,7 +342,7 @@ pub(super) async fn admit(
     } else if let Some(client_id) = client_id {
         request.client_id = client_id;
     }
-    Ok((standing, grant))
+    Ok((verification, grant))
 }
 
 /// Exchanges AUTH packets between CONNECT and CONNACK.

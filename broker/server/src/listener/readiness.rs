@@ -106,9 +106,9 @@ fn admits_nobody(settings: &Settings, access: &AccessControl) -> bool {
 }
 
 fn fault_of_store(plane: &Plane) -> Option<String> {
-    let journal = plane.journal()?;
-    match journal.admits() {
-        _ if journal.is_hung() => Some("the disk has finished no write for seconds".to_owned()),
+    let storage = plane.storage()?;
+    match storage.admits() {
+        _ if storage.is_hung() => Some("the disk has finished no write for seconds".to_owned()),
         // A burst would only move on with its publisher, and overload the next node.
         Ok(()) | Err(Refused::Overloaded) => None,
         Err(why) => Some(why.to_string()),
@@ -149,8 +149,8 @@ pub(crate) async fn watch(acceptor: Arc<Acceptor>) {
     let mut failing_looks = 0;
     let mut misplaced_looks = 0;
     while !hub.shutdown.is_stopping() {
-        if let Some(journal) = hub.plane.journal() {
-            journal.look_for_hang();
+        if let Some(storage) = hub.plane.storage() {
+            storage.look_for_hang();
         }
         if let Some(cluster) = hub.plane.node.cluster().filter(|_| hub.replication.is_on()) {
             failing_looks = if fault_of_store(&hub.plane).is_some() { failing_looks + 1 } else { 0 };
@@ -190,7 +190,7 @@ fn is_another_ready(cluster: &Cluster) -> bool {
 
 /// Returns true if the disk is full, and has messages that no consumer at another node can take away.
 fn needs_consumers(plane: &Plane) -> bool {
-    let refusal = plane.journal().and_then(|journal| journal.admits().err());
+    let refusal = plane.storage().and_then(|storage| storage.admits().err());
     let has_local_messages = || plane.node.infos().iter().any(|queue| queue.definition.local && queue.messages > 0);
     matches!(refusal, Some(Refused::DiskLimit | Refused::DiskFull)) && has_local_messages()
 }

@@ -25,7 +25,7 @@ use primer_mqtt::codec::properties::Properties;
 
 pub use self::mark::{BrokerName, Mark, VIA};
 use self::{
-    rings::{Rings, Treatment},
+    rings::{LoopVerdict, Rings},
     seen::Seen,
 };
 
@@ -109,21 +109,22 @@ pub(crate) struct Exit {
     pub(crate) exits: u32,
 }
 
-/// Reservation of a message's number until the message is committed. Dropping the claim lets the message in again.
+/// Reservation of a message's number until the message is committed. Dropping the reservation lets the message in
+/// again.
 #[derive(Debug)]
-pub(crate) struct Claim {
+pub(crate) struct Reservation {
     loops: Arc<Loops>,
     key: u64,
     is_confirmed: bool,
 }
 
-impl Claim {
+impl Reservation {
     pub(crate) fn confirm(mut self) {
         self.is_confirmed = true;
     }
 }
 
-impl Drop for Claim {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.loops.state.lock().seen.settle(self.key, self.is_confirmed);
     }
@@ -204,8 +205,8 @@ impl Loops {
         name
     }
 
-    /// Decides about a message with a mark, or from a bridge. Returns the passage, the count of rules, and the claim to
-    /// confirm once the message is committed.
+    /// Decides about a message with a mark, or from a bridge. Returns the passage, the count of rules, and the
+    /// reservation to confirm once the message is committed.
     pub(crate) fn handle_entry(
         self: &Arc<Self>,
         now_ms: u64,
@@ -213,7 +214,7 @@ impl Loops {
         source: Source<'_>,
         message: &Parts<'_>,
         is_acknowledged: bool,
-    ) -> Result<(Passage, u8, Option<Claim>), Repeat> {
+    ) -> Result<(Passage, u8, Option<Reservation>), Repeat> {
         let mut mark = Mark::of(message.properties);
         let mut state = self.state.lock();
         // Bridges change topics, so only a broker that has sent the mark out knows the topic that belongs to it.
@@ -242,12 +243,12 @@ impl Loops {
         } else if let Some(name) = unmarked_at {
             self.watches_rings.store(true, Ordering::Relaxed);
             let content = hash((message.topic, message.payload));
-            let treatment = state.rings.handle_entry(now_ms, content, (came_from.unwrap_or(name), source.client_id));
-            if let Treatment::HoldUntil(until_ms) = treatment {
+            let verdict = state.rings.handle_entry(now_ms, content, (came_from.unwrap_or(name), source.client_id));
+            if let LoopVerdict::HoldUntil(until_ms) = verdict {
                 self.held_until_ms.store(until_ms, Ordering::Relaxed);
                 passage.begins_hold = true;
             }
-            (treatment == Treatment::Drop).then_some(Repeat::Ring)
+            (verdict == LoopVerdict::Drop).then_some(Repeat::Ring)
         } else {
             None
         };
@@ -256,9 +257,9 @@ impl Loops {
             return Err(repeat);
         }
         mark.iter().for_each(|mark| state.remember(mark, message));
-        key.into_iter().for_each(|key| state.seen.claim(key));
-        let claim = key.map(|key| Claim { loops: Arc::clone(self), key, is_confirmed: false });
-        Ok((passage, rules, claim))
+        key.into_iter().for_each(|key| state.seen.reserve(key));
+        let reservation = key.map(|key| Reservation { loops: Arc::clone(self), key, is_confirmed: false });
+        Ok((passage, rules, reservation))
     }
 
     /// Appends the properties with which a message leaves for other brokers.

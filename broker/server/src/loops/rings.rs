@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use primer_core::recent::Recent;
+use primer_core::recent_map::RecentMap;
 
 use super::BrokerName;
 
@@ -32,7 +32,7 @@ const SOURCES_MAX: usize = 1_024;
 
 /// Treatment of a message that a bridge has brought.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Treatment {
+pub(super) enum LoopVerdict {
     Pass,
     /// Pass the message, and send nothing to other brokers until this time.
     HoldUntil(u64),
@@ -73,7 +73,7 @@ struct Probe {
 
 #[derive(Debug)]
 pub(super) struct Rings {
-    traces: Recent<Trace>,
+    traces: RecentMap<Trace>,
     sources: BTreeMap<BrokerName, Evidence>,
     probe: Option<Probe>,
     next_probe_ms: u64,
@@ -85,7 +85,7 @@ pub(super) struct Rings {
 
 impl Default for Rings {
     fn default() -> Self {
-        let traces = Recent::new(TRACES_MAX, TRACE_MS);
+        let traces = RecentMap::new(TRACES_MAX, TRACE_MS);
         Self {
             traces,
             sources: BTreeMap::new(),
@@ -108,10 +108,10 @@ impl Rings {
     }
 
     /// Decides about a message after a hop without marks.
-    pub(super) fn handle_entry(&mut self, now_ms: u64, message: u64, source: (BrokerName, &str)) -> Treatment {
+    pub(super) fn handle_entry(&mut self, now_ms: u64, message: u64, source: (BrokerName, &str)) -> LoopVerdict {
         let trace = self.traces.renew(now_ms, message, Trace::default());
         if trace.owed == 0 {
-            return Treatment::Pass;
+            return LoopVerdict::Pass;
         }
         if self.sources.len() >= SOURCES_MAX {
             self.sources.retain(|_, one| now_ms < one.ring_until_ms);
@@ -121,7 +121,7 @@ impl Rings {
         if now_ms < evidence.ring_until_ms {
             let is_round = round_ms <= 4 * evidence.round_ms + 500;
             trace.owed = if is_round { trace.owed - 1 } else { 0 };
-            return if is_round { Treatment::Drop } else { Treatment::Pass };
+            return if is_round { LoopVerdict::Drop } else { LoopVerdict::Pass };
         }
         if now_ms > evidence.at_ms + TRACE_MS {
             *evidence = Evidence::default();
@@ -133,16 +133,16 @@ impl Rings {
         trace.rounds = trace.rounds.saturating_add(1);
         let has_returns = evidence.returns >= RETURNS_MIN.0;
         let is_suspect = trace.rounds >= ROUNDS_MIN;
-        let treatment = match (has_returns, is_suspect) {
-            (true, _) => Treatment::Drop,
+        let verdict = match (has_returns, is_suspect) {
+            (true, _) => LoopVerdict::Drop,
             (false, true) => self.probe(now_ms, message, round_ms),
-            (false, false) => Treatment::Pass,
+            (false, false) => LoopVerdict::Pass,
         };
-        if let (Treatment::Drop, Some(evidence)) = (treatment, self.sources.get_mut(&source.0)) {
+        if let (LoopVerdict::Drop, Some(evidence)) = (verdict, self.sources.get_mut(&source.0)) {
             evidence.ring_until_ms = now_ms + RING_MS;
             evidence.client_id = source.1.into();
         }
-        treatment
+        verdict
     }
 
     /// Returns the client identifiers through which rings come back.
@@ -150,8 +150,8 @@ impl Rings {
         self.sources.values().filter(|one| now_ms < one.ring_until_ms).map(|one| one.client_id.clone()).collect()
     }
 
-    /// Begins or continues a probe with an arrival of a suspect message. [`Treatment::Drop`] stands for a ring.
-    fn probe(&mut self, now_ms: u64, message: u64, round_ms: u64) -> Treatment {
+    /// Begins or continues a probe with an arrival of a suspect message. [`LoopVerdict::Drop`] stands for a ring.
+    fn probe(&mut self, now_ms: u64, message: u64, round_ms: u64) -> LoopVerdict {
         let next = match self.probe {
             Some(probe) if now_ms > probe.until_ms + probe.slack_ms => {
                 if self.late == LATE.1 {
@@ -165,14 +165,14 @@ impl Rings {
             Some(probe) if probe.message != message => None,
             // A copy that circles the other way leaves on another connection, which has to be held as well.
             Some(Probe { until_ms, hold_ms, .. }) if now_ms < until_ms - hold_ms / 2 => {
-                return Treatment::HoldUntil(until_ms);
+                return LoopVerdict::HoldUntil(until_ms);
             }
             Some(probe) if now_ms < probe.until_ms => return self.rest(now_ms),
             Some(Probe { is_second: true, .. }) => {
                 self.probe = None;
                 self.rest_ms = REST_MS.0;
                 self.late = 0;
-                return Treatment::Drop;
+                return LoopVerdict::Drop;
             }
             // No period of a sensor fits both holds.
             Some(probe) => Some(Probe { hold_ms: probe.hold_ms + probe.slack_ms + 1, is_second: true, ..probe }),
@@ -187,17 +187,17 @@ impl Rings {
                 Some(Probe { message, hold_ms, until_ms: 0, slack_ms, is_second: false })
             }
         };
-        let Some(next) = next else { return Treatment::Pass };
+        let Some(next) = next else { return LoopVerdict::Pass };
         self.probe = Some(Probe { until_ms: now_ms + next.hold_ms, ..next });
-        Treatment::HoldUntil(now_ms + next.hold_ms)
+        LoopVerdict::HoldUntil(now_ms + next.hold_ms)
     }
 
-    fn rest(&mut self, now_ms: u64) -> Treatment {
+    fn rest(&mut self, now_ms: u64) -> LoopVerdict {
         self.probe = None;
         self.next_probe_ms = now_ms + self.rest_ms;
         self.late = 0;
         self.rest_ms = (self.rest_ms * 4).min(REST_MS.1);
-        Treatment::Pass
+        LoopVerdict::Pass
     }
 }
 
@@ -206,12 +206,12 @@ mod tests {
     use super::*;
 
     /// Passes a message in, and out again unless it is dropped.
-    fn forward(rings: &mut Rings, now_ms: u64, message: u64) -> Treatment {
-        let treatment = rings.handle_entry(now_ms, message, (BrokerName::of_foreign(&[b"m"]), "m"));
-        if treatment != Treatment::Drop {
+    fn forward(rings: &mut Rings, now_ms: u64, message: u64) -> LoopVerdict {
+        let verdict = rings.handle_entry(now_ms, message, (BrokerName::of_foreign(&[b"m"]), "m"));
+        if verdict != LoopVerdict::Drop {
             rings.handle_exit(now_ms, message, 1, false);
         }
-        treatment
+        verdict
     }
 
     #[test]
@@ -220,9 +220,9 @@ mod tests {
             let mut rings = Rings::default();
             let mut now_ms = 0;
             let rounds = (0..100).position(|_| {
-                let treatment = forward(&mut rings, now_ms, 7);
-                now_ms = round_ms + if let Treatment::HoldUntil(at_ms) = treatment { at_ms } else { now_ms };
-                treatment == Treatment::Drop
+                let verdict = forward(&mut rings, now_ms, 7);
+                now_ms = round_ms + if let LoopVerdict::HoldUntil(at_ms) = verdict { at_ms } else { now_ms };
+                verdict == LoopVerdict::Drop
             });
             assert!(rounds.is_some_and(|rounds| rounds < 20), "{round_ms}: {rounds:?}");
             assert_eq!(rings.found(now_ms), ["m".into()]);
@@ -235,10 +235,10 @@ mod tests {
         let mut rings = Rings::default();
         let passed = (0..64).map(|message| {
             rings.handle_exit(message, message, 1, true);
-            (0..5).take_while(|_| forward(&mut rings, message, message) == Treatment::Pass).count()
+            (0..5).take_while(|_| forward(&mut rings, message, message) == LoopVerdict::Pass).count()
         });
         assert_eq!(passed.collect::<Vec<_>>(), [&[5; 15][..], &[3], &[0; 48]].concat());
-        assert_eq!(forward(&mut rings, 70, 63), Treatment::Pass, "an equal message of a real publisher");
+        assert_eq!(forward(&mut rings, 70, 63), LoopVerdict::Pass, "an equal message of a real publisher");
     }
 
     #[test]
@@ -246,7 +246,7 @@ mod tests {
         let mut rings = Rings::default();
         for now_ms in 0..10_000 {
             rings.handle_exit(now_ms, now_ms % 100, 2, true);
-            assert_eq!(forward(&mut rings, now_ms, now_ms % 100), Treatment::Pass);
+            assert_eq!(forward(&mut rings, now_ms, now_ms % 100), LoopVerdict::Pass);
         }
     }
 
@@ -256,9 +256,9 @@ mod tests {
         for (period_ms, burst) in (1..1_500).step_by(13).flat_map(|period_ms| [(period_ms, 1), (period_ms, 20)]) {
             let mut rings = Rings::default();
             let times = (0..100).flat_map(|turn| std::iter::repeat_n(turn * period_ms, burst));
-            let mut all: Vec<Treatment> = times.map(|now_ms| forward(&mut rings, now_ms, 7)).collect();
-            assert!(!all.contains(&Treatment::Drop), "{period_ms} ms, bursts of {burst}");
-            all.retain(|one| *one != Treatment::Pass);
+            let mut all: Vec<LoopVerdict> = times.map(|now_ms| forward(&mut rings, now_ms, 7)).collect();
+            assert!(!all.contains(&LoopVerdict::Drop), "{period_ms} ms, bursts of {burst}");
+            all.retain(|one| *one != LoopVerdict::Pass);
             all.dedup();
             assert!(all.len() <= 12, "probes become rare");
         }

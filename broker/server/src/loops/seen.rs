@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 
 use hashbrown::HashSet;
-use primer::{Node, internal::journal::Draft};
-use primer_core::recent::Recent;
+use primer::{Node, internal::storage::Draft};
+use primer_core::recent_map::RecentMap;
 
 const TABLE: &str = "$seen";
 /// Number of hashes of a generation: the capacity of a hash table of 9 MiB.
@@ -17,7 +17,7 @@ const CHUNKS: u8 = 128;
 
 #[derive(Debug)]
 pub(super) struct Seen {
-    committed: Recent<()>,
+    committed: RecentMap<()>,
     /// Messages on the way to the destinations.
     claimed: HashSet<u64>,
     /// Hashes from the start of the table's next entry on.
@@ -30,7 +30,7 @@ pub(super) struct Seen {
 
 impl Default for Seen {
     fn default() -> Self {
-        let committed = Recent::new(HASHES_MAX, u64::MAX);
+        let committed = RecentMap::new(HASHES_MAX, u64::MAX);
         let claimed = HashSet::new();
         let unsaved = VecDeque::new();
         Self { committed, claimed, unsaved, is_changed: false, next_chunk: 0, stored_messages: 0 }
@@ -42,11 +42,12 @@ impl Seen {
         self.claimed.contains(&key) || self.committed.get(0, key).is_some()
     }
 
-    pub(super) fn claim(&mut self, key: u64) {
+    pub(super) fn reserve(&mut self, key: u64) {
         self.claimed.insert(key);
     }
 
-    /// Ends a claim. Only committed messages are remembered, so that a crash cannot make a lost message a duplicate.
+    /// Ends a reservation. Only committed messages are remembered, so that a crash cannot make a lost message a
+    /// duplicate.
     pub(super) fn settle(&mut self, key: u64, is_committed: bool) {
         self.claimed.remove(&key);
         if is_committed {
@@ -72,10 +73,10 @@ impl Seen {
 
     /// Writes new hashes if the store is writing messages anyway, or for the last time.
     pub(super) fn save(&mut self, node: &Node, is_last: bool) {
-        let Some(store) = node.backend().journal().map(|journal| journal.store()).filter(|_| self.is_changed) else {
+        let Some(store) = node.backend().storage().map(|storage| storage.store()).filter(|_| self.is_changed) else {
             return;
         };
-        let messages = store.figures().messages;
+        let messages = store.stats().messages;
         if std::mem::replace(&mut self.stored_messages, messages) == messages && !is_last {
             return;
         }

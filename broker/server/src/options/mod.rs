@@ -8,7 +8,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use primer::{
     LogDefinition,
-    internal::{cluster::Transport, journal},
+    internal::{cluster::Transport, storage},
 };
 
 pub use ipnet::IpNet;
@@ -55,7 +55,7 @@ pub struct DataOptions {
 #[derive(Debug, Clone, Default)]
 pub struct Ports {
     /// Disk for the store, in place of [`DataOptions::directory`]. Has no effect without [`Options::data`].
-    pub disk: Option<Arc<dyn journal::Disk>>,
+    pub disk: Option<Arc<dyn storage::Disk>>,
     /// Connections to the other nodes, in place of TLS over TCP. Has no effect without [`ClusterOptions::secret`], and
     /// does not check that secret.
     pub transport: Option<Arc<dyn Transport>>,
@@ -69,9 +69,9 @@ pub struct Options {
     /// Replacements for the disk and the network of the machine.
     pub ports: Ports,
     /// Point at which publishes are acknowledged, by topic filter. If several filters match, the strictest value
-    /// applies; if none matches, [`Sync`](journal::Sync) of the store. Queues have their own setting,
+    /// applies; if none matches, [`Sync`](storage::Sync) of the store. Queues have their own setting,
     /// [`Definition::sync`]. Has no effect without a store.
-    pub durability: Vec<(String, journal::Sync)>,
+    pub durability: Vec<(String, storage::Sync)>,
     /// True if a denied publish is acknowledged and dropped before MQTT 5.0, as in other brokers. If false, the
     /// connection is closed, because these versions have no reason code for a refusal. Clients of MQTT 5.0 receive a
     /// reason code in both cases.

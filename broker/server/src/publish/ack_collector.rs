@@ -1,7 +1,7 @@
 //! Answers of the destinations to the publishes of a burst. The notifier gets an answer at once, or from the store
 //! after the commit.
 
-use primer::internal::journal::{CommitId, Sync};
+use primer::internal::storage::{CommitId, Sync};
 use primer_core::commit::{Accepted, Notifier, PendingAck, Refused};
 use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 
@@ -164,7 +164,7 @@ impl<'v> AckCollector<'v> {
             self.of_queues.append(&mut self.stored);
         }
         for index in self.stored.drain(..) {
-            if let Some(answer) = plane.journal().and_then(|journal| Accepted::by(journal, CommitId::NOW)) {
+            if let Some(answer) = plane.storage().and_then(|storage| Accepted::by(storage, CommitId::NOW)) {
                 self.acks.record_silently(first.after(index), answer);
             }
         }

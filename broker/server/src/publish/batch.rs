@@ -11,8 +11,8 @@ use std::{sync::Arc, task::Waker};
 use arc_swap::Guard;
 use primer::internal::{
     cluster::{Cluster, Confirmation, Forwarded, LinkShare, Reach, Receivers, UnderReplicated},
-    frontend::Along,
-    journal::{CommitId, Destinations, Draft, Patience, QueueId, Store, Ticket},
+    frontend::JointCommit,
+    storage::{CommitId, Destinations, Draft, Patience, QueueId, Store, Ticket},
 };
 use primer_core::{
     commit::PendingAck,
@@ -274,7 +274,7 @@ impl<'b> Batch<'b> {
 
     /// Moves the current burst into the draft, once all destinations are known.
     pub(crate) fn store(&mut self, plane: &Plane, burst: Burst<'_, '_>) {
-        let Some(journal) = plane.journal() else { return };
+        let Some(storage) = plane.storage() else { return };
         let is_of_client = self.client().is_some();
         for (one, stored) in burst.iter().zip(self.stored.drain(..)) {
             if let Some(ticket) = stored.ticket.filter(|_| !stored.destinations.is_empty()) {
@@ -286,7 +286,7 @@ impl<'b> Batch<'b> {
                 }
                 let head = schema::content_head(one.topic, one.forward);
                 let content = [&head[..], one.topic.as_bytes(), one.forward, one.payload];
-                let expires_at = journal.to_steady(one.expires_at_ms);
+                let expires_at = storage.to_steady(one.expires_at_ms);
                 self.draft.message(ticket, &stored.destinations, expires_at.map(SteadyTime::as_ms), &content);
             }
         }
@@ -386,35 +386,35 @@ impl<'b> Batch<'b> {
     }
 
     fn hand_over(&mut self, hub: &Hub, is_awaited: bool) -> Option<CommitId> {
-        let journal = hub.plane.journal()?;
+        let storage = hub.plane.storage()?;
         let mut draft = std::mem::take(&mut self.draft);
         draft.set_patience(self.patience);
         let commit = match (is_awaited, std::mem::take(&mut self.awaits_earlier)) {
-            (false, _) => journal.store().write(draft),
-            (true, false) => journal.store().submit_messages(draft),
-            (true, true) => journal.store().submit(draft),
+            (false, _) => storage.store().write(draft),
+            (true, false) => storage.store().submit_messages(draft),
+            (true, true) => storage.store().submit(draft),
         };
         if !self.moved.is_empty() {
-            hub.uncommitted.handed_over(hub, journal, std::mem::take(&mut self.moved), commit);
+            hub.uncommitted.handed_over(hub, storage, std::mem::take(&mut self.moved), commit);
         }
         Some(commit)
     }
 
-    /// Appends the draft to `along`, which the caller submits.
-    pub(crate) fn join(&mut self, hub: &Arc<Hub>, along: &mut Along) {
-        along.draft.append(std::mem::take(&mut self.draft));
-        along.awaits_earlier |= std::mem::take(&mut self.awaits_earlier);
-        along.confirmations.extend(self.elsewhere.take().into_iter().flat_map(|elsewhere| elsewhere.confirmations));
+    /// Appends the draft to `joint`, which the caller submits.
+    pub(crate) fn join(&mut self, hub: &Arc<Hub>, joint: &mut JointCommit) {
+        joint.draft.append(std::mem::take(&mut self.draft));
+        joint.awaits_earlier |= std::mem::take(&mut self.awaits_earlier);
+        joint.confirmations.extend(self.elsewhere.take().into_iter().flat_map(|elsewhere| elsewhere.confirmations));
         let moved = std::mem::take(&mut self.moved);
         if moved.is_empty() {
             return;
         }
         let hub = Arc::downgrade(hub);
-        along.when_handed_over(move |commit| {
+        joint.when_handed_over(move |commit| {
             if let Some(hub) = hub.upgrade()
-                && let Some(journal) = hub.plane.journal()
+                && let Some(storage) = hub.plane.storage()
             {
-                hub.uncommitted.handed_over(&hub, journal, moved, commit);
+                hub.uncommitted.handed_over(&hub, storage, moved, commit);
             }
         });
     }

@@ -21,13 +21,13 @@ use primer::{
         cluster::{
             Confirmation, NodeId, Receivers, UnderReplicated,
             session::{
-                MessageId, Purpose, Report, Supply,
+                DeliveryPath, MessageId, Purpose, Report,
                 admission::NOT_HELD,
                 bundles::{self, Addressing, Bundles, Piece},
                 wire::{Addressee, Addressees, Notice, SessionReport},
             },
         },
-        journal::CommitId,
+        storage::CommitId,
     },
 };
 use primer_core::{
@@ -151,9 +151,9 @@ fn number(
     let mut delivered = Delivered::Live;
     if message.holders.contains(&own) {
         // The own messages of a node have no backlog.
-        let supply = Supply::Published { is_merging: false };
+        let path = DeliveryPath::Published { is_merging: false };
         let is_first = message.first == Some(own);
-        delivered = holder::hold(hub, batch, state, &Held { burst, index, options, message_id, supply, is_first });
+        delivered = holder::hold(hub, batch, state, &Held { burst, index, options, message_id, path, is_first });
     } else if may_be_cut_off() {
         // The next cut may leave this node with the client and without the holders. Its new messages would then
         // overtake this one. The acknowledgement does not depend on the spare copy.
@@ -161,7 +161,7 @@ fn number(
             hub,
             batch,
             state,
-            &Held { burst, index, options, message_id, supply: Supply::Spare, is_first: false },
+            &Held { burst, index, options, message_id, path: DeliveryPath::Spare, is_first: false },
         );
     }
     if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut state.replica) {
@@ -326,7 +326,7 @@ fn stand_in(
 ) {
     addressees.all.retain(Addressee::needs_copy);
     let mut batch = Batch::begin(hub);
-    let holding = holder::hold_all(hub, &mut batch, message, &addressees, Supply::Spare);
+    let holding = holder::hold_all(hub, &mut batch, message, &addressees, DeliveryPath::Spare);
     let commit = if holding.awaits_store { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
     if holding.awaits_copies(short) {
@@ -355,12 +355,12 @@ fn confirm_when_stored(hub: &Arc<Hub>, commit: CommitId, settled: Arc<Confirmati
         fn wake(self: Arc<Self>) {
             let Self(hub, commit, settled) = &*self;
             settled.confirm(
-                hub.plane.journal().and_then(|journal| journal.outcome(*commit)).unwrap_or(Err(Refused::DiskFailed)),
+                hub.plane.storage().and_then(|storage| storage.outcome(*commit)).unwrap_or(Err(Refused::DiskFailed)),
             );
         }
     }
     let waker = Waker::from(Arc::new(Stored(Arc::clone(hub), commit, settled)));
-    if !hub.plane.journal().is_some_and(|journal| journal.store().wake_when(commit, &waker)) {
+    if !hub.plane.storage().is_some_and(|storage| storage.store().wake_when(commit, &waker)) {
         waker.wake();
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::Offering;
+use primer::internal::frontend::OfferOptions;
 use primer_core::commit::Refused;
 
 use super::{batch::Batch, to_queue};
@@ -12,7 +12,7 @@ use crate::{
     schema,
     session::{
         hub::Hub,
-        user_budget::kept_messages::{Keeper, Pool},
+        user_budget::kept_messages::{KeptAccount, Pool},
     },
 };
 
@@ -40,16 +40,17 @@ fn hold_within_share(
     publication: &Publication<'_>,
     delay: Delay<'_>,
 ) -> Result<to_queue::Answers, Refused> {
-    let keeper = Keeper::of(&hub.parties, delay.by.map(|by| &**by));
-    let pool = keeper.as_ref().map_or(Ok(Pool::Share), |keeper| keeper.find_pool_to_delay(hub, publication.len()))?;
+    let account = KeptAccount::of(&hub.tenants, delay.by.map(|by| &**by));
+    let pool =
+        account.as_ref().map_or(Ok(Pool::Share), |account| account.find_pool_to_delay(hub, publication.len()))?;
     let delay_ms = u64::from(delay.seconds) * 1000;
     let note = schema::delayed_note(publication.qos, publication.retain, delay.by.map(|by| &**by));
     // The other holders of the queue know no reserve, and would refuse their copies.
     let has_reserve = pool == Pool::Reserve && hub.plane.node.cluster().is_none();
-    let how = Offering { delay_ms: Some(delay_ms), note: Some(note), has_reserve, ..Offering::default() };
+    let how = OfferOptions { delay_ms: Some(delay_ms), note: Some(note), has_reserve, ..OfferOptions::default() };
     let answers = to_queue::enqueue_delayed(hub, batch, publication, how)?;
-    if let Some(keeper) = keeper {
-        keeper.add_delayed(&hub.parties, pool, batch.now_ms + delay_ms, publication.len());
+    if let Some(account) = account {
+        account.add_delayed(&hub.tenants, pool, batch.now_ms + delay_ms, publication.len());
     }
     Ok(answers)
 }

@@ -110,7 +110,7 @@ fn count_due(queue: &Queue) -> usize {
         return 0;
     }
     let group = info.groups.iter().find(|group| group.name == name::DEFAULT_GROUP);
-    group.map_or(0, |group| group.figures.pending.saturating_sub(group.figures.waiting))
+    group.map_or(0, |group| group.stats.pending.saturating_sub(group.stats.waiting))
 }
 
 fn bytes_of(deliveries: &[Delivery]) -> usize {
@@ -141,7 +141,7 @@ pub(crate) fn publish_turn(hub: &Arc<Hub>, due: impl Iterator<Item = Delivery>) 
             break;
         }
     }
-    batch.join(hub, transaction.along());
+    batch.join(hub, transaction.joint());
     batch.finish(hub);
     transaction
 }

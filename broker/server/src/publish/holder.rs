@@ -14,12 +14,12 @@ use primer::{
         cluster::{
             last_values::Recipient,
             session::{
-                MessageId, Supply,
+                DeliveryPath, MessageId,
                 admission::{Arrival, Holding, Intake, Storage},
                 wire::{Addressee, Addressees, Message as _},
             },
         },
-        journal::Whereabouts,
+        storage::Location,
     },
     limits::COPIES_DISK_PERCENT,
 };
@@ -52,8 +52,8 @@ pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addre
     };
     let is_repair = addressees.is_repair;
     let is_merging = hub.replication.membership().is_merging(batch.now_ms);
-    let supply = if is_repair { Supply::Repaired } else { Supply::Published { is_merging } };
-    let mut holding = hold_all(hub, batch, message, &addressees, supply);
+    let path = if is_repair { DeliveryPath::Repaired } else { DeliveryPath::Published { is_merging } };
+    let mut holding = hold_all(hub, batch, message, &addressees, path);
     holding.awaits_store |= is_repair; // a client may wait for the message, which is read from the store
     holding
 }
@@ -64,7 +64,7 @@ pub(super) fn hold_all(
     batch: &mut Batch<'_>,
     message: &Message,
     addressees: &Addressees,
-    supply: Supply,
+    path: DeliveryPath,
 ) -> Holding {
     let was_retained = addressees.all.iter().any(|one| schema::was_retained(&one.note));
     // Retained messages travel alone, as they do in bursts. The lengths at most double the bytes of a bundle.
@@ -81,7 +81,7 @@ pub(super) fn hold_all(
     if is_unqueued_value {
         hub.replication.before_retained(&[Recipient::Unqueued], first.topic);
     }
-    let mut intake = BundleIntake { hub, burst, supply, holding: Holding::default() };
+    let mut intake = BundleIntake { hub, burst, path, holding: Holding::default() };
     addressees.all.iter().for_each(|one| intake.hold_for(batch, one));
     if is_unqueued_value {
         retained_in_cluster::after_arrival(
@@ -101,7 +101,7 @@ pub(super) fn hold_all(
 struct BundleIntake<'r> {
     hub: &'r Hub,
     burst: Burst<'r, 'r>,
-    supply: Supply,
+    path: DeliveryPath,
     holding: Holding,
 }
 
@@ -111,8 +111,8 @@ impl BundleIntake<'_> {
     /// A session that is unknown here, or of another epoch, makes the result partial and is no refusal. Either node may
     /// be the one that lacks the latest row, so the sender keeps the messages.
     fn hold_for(&mut self, batch: &mut Batch<'_>, one: &Addressee) {
-        let Self { hub, burst, supply, ref mut holding } = *self;
-        let stands_in = supply == Supply::Spare;
+        let Self { hub, burst, path, ref mut holding } = *self;
+        let stands_in = path == DeliveryPath::Spare;
         let topic = burst.first().topic;
         let (Some(session), Some(mut note)) = (hub.registry.get(&one.client_id), schema::read_note(&one.note)) else {
             holding.is_partial |= one.needs_copy();
@@ -135,7 +135,7 @@ impl BundleIntake<'_> {
         let message_id_of =
             |index: usize| MessageId { writer: one.writer, number: one.number.saturating_add(index as u64) };
         // The sender may not know yet that the disk has failed, and will hold the message itself.
-        let may_decide = || stands_in || hub.plane.journal().is_none_or(|journal| journal.takes_writes().is_ok());
+        let may_decide = || stands_in || hub.plane.storage().is_none_or(|storage| storage.takes_writes().is_ok());
         let is_first = one.is_first && may_decide();
         let mut state = session.lock();
         replicas::place(hub, &mut state);
@@ -147,19 +147,19 @@ impl BundleIntake<'_> {
             (0..burst.len()).filter(|index| replica.messages.has_seen(message_id_of(*index))).count() as u64;
         if stands_in {
             replica.messages.offer(batch.now_ms);
-        } else if one.needs_copy() && supply.is_new() {
+        } else if one.needs_copy() && path.is_new() {
             replica.messages.check_placement(batch.now_ms, one.placement);
         }
         // A message for the last process of this node is stale, and must not be parked between new messages.
-        let is_stale = supply.is_new()
+        let is_stale = path.is_new()
             && one.placement != replica.messages.placement()
             && hub.replication.membership().is_starting(batch.now_ms);
-        let supply = if is_stale { Supply::Stale } else { supply };
+        let path = if is_stale { DeliveryPath::Stale } else { path };
         state.ensure_buffer();
         if one.needs_copy() {
             let needs_sync = is_first || hub.settings.options().cluster.syncs_copies(topic);
             for index in 0..burst.len() {
-                let held = Held { burst, index, options, message_id: message_id_of(index), supply, is_first };
+                let held = Held { burst, index, options, message_id: message_id_of(index), path, is_first };
                 match hold(hub, batch, &mut state, &held) {
                     Delivered::Queued(Err(why)) if is_first && !is_stale => holding.refused = Some(why),
                     Delivered::Queued(Err(_)) | Delivered::Gone => holding.is_partial = true,
@@ -184,7 +184,7 @@ pub(super) struct Held<'h> {
     /// Options of the delivery, with the final QoS.
     pub(super) options: DeliveryOptions<'h>,
     pub(crate) message_id: MessageId,
-    pub(super) supply: Supply,
+    pub(super) path: DeliveryPath,
     /// True if the local node decides about the message by the overflow policy. Other holders only need room.
     pub(super) is_first: bool,
 }
@@ -192,7 +192,7 @@ pub(super) struct Held<'h> {
 /// Adds a message to the queue, unless the message is held or done.
 pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, held: &Held<'_>) -> Delivered {
     replicas::ensure_stored(&hub.plane, &hub.registry, state);
-    let arrival = Arrival { message_id: held.message_id, supply: held.supply, is_first: held.is_first };
+    let arrival = Arrival { message_id: held.message_id, path: held.path, is_first: held.is_first };
     let short = || hub.settings.options().cluster.short(held.burst.first().topic);
     let storage = arrival.storage(disk_health(&hub.plane, state.durable.as_deref()), state.is_connected(), short);
     let room = check_room(&hub.plane, state, held).and_then(|()| match storage {
@@ -206,7 +206,7 @@ pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, h
         state.remove_all(&[replaced]);
     }
     let Some(replica) = &mut state.replica else { return Delivered::Gone };
-    replica.expect_copy(&hub.replication, batch.now_ms, held.supply == Supply::Spare);
+    replica.expect_copy(&hub.replication, batch.now_ms, held.path == DeliveryPath::Spare);
     let decision = replica.messages.take_in(batch.now_ms, arrival, room, state.active.queue.next_position().0);
     let refusal = storage.refusal().map(|why| Delivered::Queued(Err(why)));
     let delivered = match decision {
@@ -249,12 +249,12 @@ fn check_room(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<()
 /// Checks that the store has room. A copy that makes the store evict other messages is worse than a copy that is
 /// known to be missing.
 fn check_disk(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
-    let Some(journal) = plane.journal() else { return Ok(()) };
+    let Some(storage) = plane.storage() else { return Ok(()) };
     let is_awaited = held.is_first || state.is_connected() && !state.has_next();
-    if !is_awaited && journal.is_above(COPIES_DISK_PERCENT) {
+    if !is_awaited && storage.is_above(COPIES_DISK_PERCENT) {
         return Err(Refused::DiskLimit);
     }
-    journal.admits()
+    storage.admits()
 }
 
 /// Queues a message as a broker without a cluster does.
@@ -307,13 +307,13 @@ fn hold_copy(
     if is_stored {
         let ticket = batch.ticket(index);
         ticket.add();
-        item.at = Whereabouts::With(ticket);
+        item.at = Location::With(ticket);
     } else {
         item.message = Some(batch.own_message(burst, index));
     }
     state.active.queue.insert(position, item);
     assert!(replica.messages.insert(position.0, message_id), "an admitted message is new");
-    stats.counters.repaired.add(u64::from(matches!(held.supply, Supply::Stale | Supply::Repaired)));
+    stats.counters.repaired.add(u64::from(matches!(held.path, DeliveryPath::Stale | DeliveryPath::Repaired)));
     if state.active.queue.ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
         state.active.queue.page_out();
     }
@@ -324,10 +324,10 @@ fn hold_copy(
     let is_connected_elsewhere = replica.ownership.is_connected() && !replica.ownership.is_leader();
     if qos == QoS::AtLeastOnce
         && is_connected_elsewhere
-        && let Some(journal) = plane.journal()
+        && let Some(storage) = plane.storage()
     {
-        let wait = journal.store().delivery_wait();
-        durable.promptness.on_arrival(batch.now_ms, wait, position.0, &batch.ticket(index));
+        let wait = storage.store().delivery_wait();
+        durable.latency_probe.on_arrival(batch.now_ms, wait, position.0, &batch.ticket(index));
     }
     let options = DeliveryOptions { message_id: Some(message_id), ..options };
     batch.destination(index, durable.queue, position.0, &options, was_retained);

@@ -78,7 +78,7 @@ pub(crate) fn commit(
                     undo.run();
                 } else {
                     batch.draft.append(draft);
-                    if !undo.is_nothing() && hub.plane.journal().is_some() {
+                    if !undo.is_nothing() && hub.plane.storage().is_some() {
                         batch.moves(&hub.uncommitted, Moved::Remembered(undo));
                     }
                 }

@@ -8,7 +8,7 @@ use primer::{
     drops::reason_of,
     internal::{
         cluster::{Cluster, Reach, last_values::Recipient},
-        journal::{Change, QueueId},
+        storage::{Change, QueueId},
     },
 };
 use primer_core::{
@@ -548,5 +548,5 @@ pub(crate) fn forwarded<'a>(incoming: &Incoming<'a>) -> Cow<'a, [u8]> {
 
 /// Returns true if due messages can be published now.
 pub(crate) fn may_publish(plane: &Plane) -> bool {
-    plane.journal().is_none_or(|journal| journal.admits().is_ok())
+    plane.storage().is_none_or(|storage| storage.admits().is_ok())
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use super::{
     batch::Batch,
-    to_retained::{self, Keeping},
+    to_retained::{self, RetainTerms},
 };
 use crate::{
     access,
@@ -68,11 +68,11 @@ pub(crate) fn retain(
     let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained(topic).is_some();
     if publication.payload.is_empty() && !is_known() && cluster.is_whole() {
         // Clients delete many topics that have no message. That counts only if a node that is away may have one.
-        let kept = to_retained::keep(hub, batch, publication, Keeping { is_vital: false, stamp: None });
+        let kept = to_retained::keep(hub, batch, publication, RetainTerms { is_vital: false, stamp: None });
         return Retention { kept, has_row: false, confirmation: None };
     }
     let kept =
-        keep(hub, batch, publication, Keeping { is_vital: access::is_sys(topic), stamp: Some(stamp) }, &mut notes);
+        keep(hub, batch, publication, RetainTerms { is_vital: access::is_sys(topic), stamp: Some(stamp) }, &mut notes);
     let is_refused = kept.is_err();
     let kept = to_retained::answer(&hub.plane, kept);
     let message = batch.own_message(Burst::one(publication), 0);
@@ -92,7 +92,7 @@ pub(crate) fn retain(
 /// Subscribers get the message in any case, and the disk of one node must not keep all nodes at an older value. No
 /// store is charged for such messages, so their growth and the number of new topics have limits of their own.
 fn counts_despite_refusal(plane: &Plane, cluster: &Cluster, notes: &Notes, message: &Message) -> bool {
-    let is_fault_of_disk = plane.journal().is_some_and(|journal| journal.takes_writes().is_err());
+    let is_fault_of_disk = plane.storage().is_some_and(|storage| storage.takes_writes().is_err());
     let has_place = cluster.retained(message.topic()).is_some() || notes.refused.len() < UNSTORED_TOPICS_MAX;
     let stored_bytes = plane.retained.get(message.topic()).map_or(0, |stored| stored.message.len());
     let has_room = message.len() <= stored_bytes + UNSTORED_GROWTH_BYTES_MAX && !plane.budget.lacks_room_to_keep();
@@ -159,7 +159,7 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     let publication = Publication::of_message(&message, qos, true, batch.now_ms);
     batch.next_burst();
     // The cluster has accepted the message. A refusal here would leave the nodes different, so `tidy` tries again.
-    if keep(hub, batch, &publication, Keeping { is_vital: true, stamp: Some(stamp) }, &mut notes).is_err() {
+    if keep(hub, batch, &publication, RetainTerms { is_vital: true, stamp: Some(stamp) }, &mut notes).is_err() {
         notes.refused.insert(topic.into(), (message.clone(), qos));
     } else if !replacement.is_quiet(batch.now_ms) {
         // The message of the row never arrives if a cut has dropped it at QoS 0, or if its node has died meanwhile.
@@ -216,7 +216,7 @@ pub(crate) fn is_among(recipient: &Recipient, subscription: &Subscription, qos: 
 
 /// Takes over messages that the store of this node has refused earlier.
 pub(crate) fn tidy(hub: &Hub) {
-    if hub.plane.journal().is_some_and(|journal| journal.admits().is_ok()) {
+    if hub.plane.storage().is_some_and(|storage| storage.admits().is_ok()) {
         let mut notes = hub.replication.retained_notes.lock();
         let again = std::iter::from_fn(|| notes.refused.pop_first()).map(|(topic, _)| topic);
         let again: Vec<Box<str>> = again.take(AGAIN_MAX).collect();
@@ -247,10 +247,10 @@ fn keep(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publication: &Publication<'_>,
-    keeping: Keeping,
+    terms: RetainTerms,
     notes: &mut Notes,
 ) -> Result<Delivered, Refused> {
-    let delivered = to_retained::try_to_keep(hub, batch, publication, keeping)?;
+    let delivered = to_retained::try_to_keep(hub, batch, publication, terms)?;
     notes.refused.remove(publication.topic);
     Ok(delivered)
 }

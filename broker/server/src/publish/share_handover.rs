@@ -6,7 +6,7 @@
 
 use primer::{
     drops::Reason,
-    internal::journal::{Change, Draft, Loaded, LoadedMessage, Move, QueueId, Whereabouts, want},
+    internal::storage::{Change, Draft, Loaded, LoadedMessage, Location, Move, QueueId, want},
 };
 use primer_core::backlog::Stub;
 use primer_mqtt::codec::packet::QoS;
@@ -127,8 +127,8 @@ fn load_next(mut handover: Handover, hub: &Hub) {
     }
     hub.replication.charge_links(handover.taken.iter().map(|stub| stub.cost as usize).sum());
     let wants = handover.taken.iter().map(|stub| want(handover.queue, stub)).collect();
-    let (Some(taker), Some(journal)) = (hub.me(), hub.plane.journal()) else { return };
-    journal.store().load(wants, move |loaded| {
+    let (Some(taker), Some(storage)) = (hub.me(), hub.plane.storage()) else { return };
+    storage.store().load(wants, move |loaded| {
         if loaded.iter().any(|one| one.is_unreadable) {
             return go_on(handover, &taker, false); // once more: the store has paused before it gave up
         }
@@ -141,7 +141,7 @@ fn hand_on_loaded(mut handover: Handover, hub: &Hub, mut batch: Batch<'_>, loade
         let message = loaded.message;
         let is_handed_on = message.is_some_and(|it| hand_on_one(hub, &mut batch, stub, &it));
         handover.undeliverable += u64::from(!is_handed_on);
-        let at = Whereabouts::Nowhere;
+        let at = Location::Nowhere;
         let queue = handover.queue;
         let position = stub.position.0;
         batch.draft.when_durable(Move::Gone { queue, position, at });

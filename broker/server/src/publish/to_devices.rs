@@ -7,7 +7,7 @@ use super::{ack_collector::AckCollector, batch::Batch};
 use crate::{
     access_control::AccessControl,
     blocking,
-    device_service::Handling,
+    device_service::PublishDecision,
     publication::{Burst, Publication},
     session::{
         delivery::Delivered,
@@ -51,9 +51,9 @@ fn handle(
     // A batch of a connection can contain wills of other clients.
     let by = batch.client().filter(|by| one.publisher == Some(&by.client_id));
     match blocking::run(batch.is_overdue(plane), || service.handle_publish(by, one.topic, one.payload)) {
-        Handling::Pass(payload) => Ok(payload),
-        Handling::Taken(confirmation) => Err(batch.elsewhere(Receivers::Awaited(confirmation))),
-        Handling::Refused(why) => {
+        PublishDecision::Pass(payload) => Ok(payload),
+        PublishDecision::Taken(confirmation) => Err(batch.elsewhere(Receivers::Awaited(confirmation))),
+        PublishDecision::Refused(why) => {
             plane.drops.add(reason_of(why), 1);
             Err(Delivered::Queued(Err(why)))
         }

@@ -9,7 +9,7 @@ use primer::{
     drops::reason_of,
     internal::{
         cluster::Receivers,
-        frontend::{InTransit, Offered, Offering, Sent},
+        frontend::{InTransit, OfferOptions, Offered, Sent},
     },
 };
 use primer_core::{
@@ -65,7 +65,7 @@ pub(crate) fn enqueue(
         }
     };
     let is_tapped = !is_queue(topic);
-    let how = || Offering { delay_ms, is_tapped, is_unpromised, ..Offering::default() };
+    let how = || OfferOptions { delay_ms, is_tapped, is_unpromised, ..OfferOptions::default() };
     for mut queue in queues {
         if !may_begin(plane, registry, burst.first(), &queue) {
             plane.drops.add(reason_of(Refused::QueueFull), burst.len() as u64);
@@ -107,10 +107,10 @@ pub(crate) fn enqueue_in_transit(
     terms: InTransit,
     mut answer: impl FnMut(usize, Delivered),
 ) {
-    let is_written = plane.journal().is_some() && terms.deferral.is_none();
+    let is_written = plane.storage().is_some() && terms.deferral.is_none();
     let tickets: Vec<_> = (0..burst.len()).filter(|_| is_written).map(|index| batch.ticket(index)).collect();
     let offer = |index| {
-        let how = Offering { in_transit: Some(terms), ticket: tickets.get(index), ..Offering::default() };
+        let how = OfferOptions { in_transit: Some(terms), ticket: tickets.get(index), ..OfferOptions::default() };
         (batch.own_message(burst, index), with_sender(batch, burst.get(index), how))
     };
     let offers: Vec<_> = (0..burst.len()).map(offer).collect();
@@ -159,7 +159,7 @@ pub(crate) fn enqueue_delayed(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publication: &Publication<'_>,
-    how: Offering<'_>,
+    how: OfferOptions<'_>,
 ) -> Result<Answers, Refused> {
     batch.next_burst();
     let queue = hub
@@ -182,7 +182,7 @@ fn may_begin(plane: &Plane, registry: &Registry, publication: &Publication<'_>, 
         return true;
     }
     let publisher = publication.publisher.and_then(|client_id| registry.get(client_id));
-    publisher.is_none_or(|session| session.lock().memory.membership().begins(&plane.node, &plane.budget, queue))
+    publisher.is_none_or(|session| session.lock().memory.account().begins(&plane.node, &plane.budget, queue))
 }
 
 /// Returns the topic that consumers are to see for a message, if the publisher has set a valid topic.
@@ -205,7 +205,7 @@ pub(crate) fn enqueue_shown(
     let offered = queue.ok_or(Refused::InvalidTopic).and_then(|queue| {
         let may = may_begin(plane, registry, publication, &queue);
         let offered =
-            if may { give(plane, batch, burst, 0, &queue, Offering::default()) } else { Err(Refused::QueueFull) };
+            if may { give(plane, batch, burst, 0, &queue, OfferOptions::default()) } else { Err(Refused::QueueFull) };
         let offered = offered.map(|here| [here, await_copies(batch, publication.qos, &queue, 1)]);
         if offered.is_err() {
             queue.forget_unless_used();
@@ -245,7 +245,7 @@ fn offer_product(
     let default_topic = queue_topic(queue.name());
     let built = message.stored(batch.now_ms, &default_topic).map_err(|_| Refused::InvalidTopic)?;
     let publication = of_program(&built, message, batch.now_ms);
-    let ticket = plane.journal().map(|_| batch.ticket(0));
+    let ticket = plane.storage().map(|_| batch.ticket(0));
     let offered = queue.backend().offer_message(message, &built, ticket.as_ref());
     let delivered = offered.map(|offered| [take(batch, 0, offered), await_copies(batch, qos, &queue, 1)]);
     batch.store(plane, Burst::one(&publication));
@@ -283,7 +283,7 @@ pub(crate) fn dead_letter(
         died_unix_ms: plane.clock.unix_ms(),
     };
     let dead = plane.node.dead_letters(SESSIONS).map_err(|_| Refused::QueueFull)?;
-    give(plane, batch, burst, index, &dead, Offering { letter: Some(letter), ..Offering::default() })
+    give(plane, batch, burst, index, &dead, OfferOptions { letter: Some(letter), ..OfferOptions::default() })
 }
 
 fn give(
@@ -292,19 +292,19 @@ fn give(
     burst: Burst<'_, '_>,
     index: usize,
     queue: &Queue,
-    how: Offering<'_>,
+    how: OfferOptions<'_>,
 ) -> Result<Delivered, Refused> {
     let message = batch.own_message(burst, index);
-    let ticket = plane.journal().map(|_| batch.ticket(index));
-    let how = with_sender(batch, burst.get(index), Offering { ticket: ticket.as_ref(), ..how });
+    let ticket = plane.storage().map(|_| batch.ticket(index));
+    let how = with_sender(batch, burst.get(index), OfferOptions { ticket: ticket.as_ref(), ..how });
     Ok(take(batch, index, queue.backend().offer(&message, how)?))
 }
 
 /// Adds the sender and the publish options of a publication to an offering.
-fn with_sender<'a>(batch: &Batch<'_>, publication: &Publication<'a>, how: Offering<'a>) -> Offering<'a> {
+fn with_sender<'a>(batch: &Batch<'_>, publication: &Publication<'a>, how: OfferOptions<'a>) -> OfferOptions<'a> {
     let Publication { publisher, user, qos, retain, provenance, .. } = *publication;
     let sent = Sent { qos: qos as u8, retain, hops: provenance.hops };
-    Offering { publisher, user, sent, accepts_under_replication: !batch.has_publisher(), ..how }
+    OfferOptions { publisher, user, sent, accepts_under_replication: !batch.has_publisher(), ..how }
 }
 
 /// Pushes publications into a queue, with a delay of the delivery.

@@ -7,7 +7,7 @@ use primer::{
     internal::{
         cluster::{Receivers, Stamp},
         frontend::RetainedMessage,
-        journal::StoredMessage,
+        storage::StoredMessage,
     },
 };
 use primer_core::{
@@ -30,7 +30,7 @@ use crate::{
         delivery::Delivered,
         hub::{Hub, Plane},
         uncommitted::{Moved, Replaced},
-        user_budget::kept_messages::{Keeper, Pool},
+        user_budget::kept_messages::{KeptAccount, Pool},
     },
 };
 
@@ -61,7 +61,7 @@ pub(crate) fn give_to_retained(
     let Retention { kept, has_row, confirmation } = match cluster {
         Some(cluster) => retained_in_cluster::retain(hub, cluster, batch, publication, change),
         None => {
-            let kept = keep(hub, batch, publication, Keeping { is_vital: is_sys, stamp: None });
+            let kept = keep(hub, batch, publication, RetainTerms { is_vital: is_sys, stamp: None });
             Retention { kept, has_row: false, confirmation: None }
         }
     };
@@ -83,7 +83,7 @@ pub(crate) fn give_to_retained(
 
 /// Terms for a new retained message.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Keeping {
+pub(crate) struct RetainTerms {
     /// True if the message is kept even when the memory budget is spent.
     pub(crate) is_vital: bool,
     /// Time of the publish in a cluster.
@@ -91,8 +91,8 @@ pub(crate) struct Keeping {
 }
 
 /// Updates the retained message of a topic. The store has the retained messages in an internal queue of the node.
-pub(crate) fn keep(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, keeping: Keeping) -> Delivered {
-    answer(&hub.plane, try_to_keep(hub, batch, publication, keeping))
+pub(crate) fn keep(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, terms: RetainTerms) -> Delivered {
+    answer(&hub.plane, try_to_keep(hub, batch, publication, terms))
 }
 
 /// Counts a refusal. Returns the answer for the publisher.
@@ -111,24 +111,25 @@ pub(crate) fn try_to_keep(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publication: &Publication<'_>,
-    Keeping { is_vital, stamp }: Keeping,
+    RetainTerms { is_vital, stamp }: RetainTerms,
 ) -> Result<Delivered, Refused> {
     let message = batch.message(publication);
     // `$SYS` describes the current process only: a bridge that was connected to the last process may be gone.
-    let journal = hub.plane.journal().filter(|_| !publication.topic.starts_with(SYS));
-    let is_stored = journal.is_some() && !publication.payload.is_empty();
-    let keeper = Keeper::of(&hub.parties, batch.client()).filter(|_| !is_vital && !publication.payload.is_empty());
+    let storage = hub.plane.storage().filter(|_| !publication.topic.starts_with(SYS));
+    let is_stored = storage.is_some() && !publication.payload.is_empty();
+    let account =
+        KeptAccount::of(&hub.tenants, batch.client()).filter(|_| !is_vital && !publication.payload.is_empty());
     let cost = RetainedMessage::cost_of(&message);
-    let pool = match keeper.as_ref().map(|keeper| keeper.find_pool(&hub.plane, &hub.parties, cost)) {
+    let pool = match account.as_ref().map(|account| account.find_pool(&hub.plane, &hub.tenants, cost)) {
         Some(Ok(pool)) => pool,
         Some(Err(why)) if hub.plane.retained.grows_by(&message) => return Err(why),
         Some(Err(_)) | None => Pool::Share,
     };
     let mut kept = None;
-    if let Some(journal) = journal.filter(|_| is_stored) {
+    if let Some(storage) = storage.filter(|_| is_stored) {
         let grows = hub.plane.retained.grows_by(&message);
-        if grows { journal.admits_kept(&hub.plane.budget) } else { journal.admits() }?;
-        let position = journal.retained.next();
+        if grows { storage.admits_kept(&hub.plane.budget) } else { storage.admits() }?;
+        let position = storage.retained.next();
         let ticket = batch.ticket(0);
         kept = Some(StoredMessage::with(position, &ticket));
     }
@@ -137,9 +138,9 @@ pub(crate) fn try_to_keep(
     let publisher = publication.publisher.filter(|id| id.len() <= SHOWN_BYTES_MAX);
     let clock = &hub.plane.clock;
     let unix_s = (stamp.map_or_else(|| clock.unix_ms(), |stamp| clock.cluster_to_unix_ms(stamp.time)) / 1_000) as u32;
-    let mut moving = journal.is_some().then(|| hub.uncommitted.lock());
+    let mut moving = storage.is_some().then(|| hub.uncommitted.lock());
     let new = RetainedMessage {
-        deposit: keeper.map(|keeper| Arc::new(keeper.deposit(&hub.parties, pool, cost))),
+        deposit: account.map(|account| Arc::new(account.deposit(&hub.tenants, pool, cost))),
         message,
         qos: qos as u8,
         kept,
@@ -151,16 +152,16 @@ pub(crate) fn try_to_keep(
     if published.has_deadline {
         hub.timers.wake_housekeeper();
     }
-    let Some(journal) = journal else { return Ok(Delivered::Queued(Ok(published.accepted))) };
+    let Some(storage) = storage else { return Ok(Delivered::Queued(Ok(published.accepted))) };
     if let Some(position) = position {
         let note = schema::with_origin(schema::retained_note(qos, stamp), unix_s, publisher.map(|id| &**id));
-        batch.own_destination(0, journal.retained.id, position, &note);
+        batch.own_destination(0, storage.retained.id, position, &note);
     }
     let before = published.replaced;
     let was_kept = before.as_ref().and_then(|before| before.kept.clone());
     let has_changed = position.is_some() || was_kept.is_some();
     if let Some(was_kept) = was_kept {
-        batch.draft.when_durable(was_kept.moves(journal.retained.id));
+        batch.draft.when_durable(was_kept.moves(storage.retained.id));
     }
     if let Some(moving) = moving.as_mut().filter(|_| has_changed) {
         let topic = publication.topic.into();
@@ -169,7 +170,7 @@ pub(crate) fn try_to_keep(
     }
     // The topic may have been cleared a moment ago at QoS 0, without a sync. In a cluster, the deletion is a row that
     // has to outlive a restart, because another node may have a message.
-    let may_be_unsaved = stamp.is_some() || journal.takes_writes().is_ok();
+    let may_be_unsaved = stamp.is_some() || storage.takes_writes().is_ok();
     let awaits_earlier = !has_changed && qos != QoS::AtMostOnce && may_be_unsaved;
     if awaits_earlier {
         batch.await_earlier_drafts();

@@ -6,7 +6,7 @@ use primer::{
     drops::Reason,
     internal::{
         cluster::session::bundles::Addressing,
-        journal::{Store, Whereabouts},
+        storage::{Location, Store},
     },
 };
 use primer_core::{
@@ -173,14 +173,14 @@ pub(crate) fn enqueue(
     let mut room = PUMP_BYTES_MAX.saturating_sub(state.backlog());
     let goes_at_all = credit > 0 && room > 0;
     // Messages that are sent immediately take no memory for long.
-    let is_greedy = !goes_at_all && state.memory.membership().is_greedy(&hub.plane.budget);
+    let is_greedy = !goes_at_all && state.memory.account().is_greedy(&hub.plane.budget);
     let keeps_dead = batch.options.overflow_to_dead_letters;
     let rejects = state.active.queue.bounds().overflow == OverflowPolicy::Reject;
     if state.must_make_way(&hub.plane) {
         make_way(state, which.clone().map(|index| burst.get(index).len()).sum());
         state.account(&hub.plane);
     }
-    let is_at_its_end = state.memory.membership().is_at_its_end(&hub.plane.budget, burst.first().len());
+    let is_at_its_end = state.memory.account().is_at_its_end(&hub.plane.budget, burst.first().len());
     if is_at_its_end || (is_greedy && !keeps_dead && rejects) {
         state.count_drops(hub, Reason::MemoryFull, which.len() as u64);
         which.for_each(|index| answer(index, Delivered::Queued(Err(Refused::MemoryFull))));
@@ -277,14 +277,14 @@ fn store(
     index: usize,
     mut item: Queued,
 ) -> Delivered {
-    let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) else { return Delivered::Gone };
-    if let Err(why) = journal.admits() {
+    let (Some(durable), Some(storage)) = (&mut state.durable, hub.plane.storage()) else { return Delivered::Gone };
+    if let Err(why) = storage.admits() {
         state.count_drops(hub, primer::drops::reason_of(why), 1);
         return Delivered::Queued(Err(why));
     }
     let ticket = batch.ticket(index);
     ticket.add();
-    item.at = Whereabouts::With(Arc::clone(&ticket));
+    item.at = Location::With(Arc::clone(&ticket));
     item.cost = delivery::cost(publication.len(), &item.ids);
     item.was_retained = publication.retain;
     item.expires_at_ms = publication.expires_at_ms;
@@ -297,7 +297,7 @@ fn store(
             // At QoS 2, the delivery itself waits for the store.
             if goes_at_once && qos != QoS::ExactlyOnce {
                 let wait = batch.options.data.as_ref().map(|data| data.store.delivery_wait).unwrap_or_default();
-                durable.promptness.on_arrival(batch.now_ms, wait, position, &ticket);
+                durable.latency_probe.on_arrival(batch.now_ms, wait, position, &ticket);
             }
             batch.destination(index, durable.queue, position, &DeliveryOptions { qos, ..*options }, publication.retain);
             Delivered::Stored

@@ -13,7 +13,7 @@ use primer::internal::{
         in_flight::Learned,
         wire::{Exchanges, Message as _, ReceivedPublish, SentPublish},
     },
-    journal::Change,
+    storage::Change,
 };
 use primer_core::{backlog::Position, time::SteadyTime};
 use primer_mqtt::codec::packet::{PacketId, QoS};
@@ -25,7 +25,7 @@ use crate::{
         SessionState,
         hub::Plane,
         replication_state::Replication,
-        state::replica::{SessionReplica, packet_id},
+        state::replica::{ReplicaState, packet_id},
     },
 };
 
@@ -41,7 +41,7 @@ pub(crate) fn report(plane: &Plane, state: &mut SessionState, is_whole: bool) ->
 
 /// Returns the exchanges that are open at this node. Publishes at QoS 1 are included only with `is_whole`.
 pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
-    let Some(SessionReplica { messages, exchanges, .. }) = state.replica.as_deref_mut() else {
+    let Some(ReplicaState { messages, exchanges, .. }) = state.replica.as_deref_mut() else {
         return Exchanges::default();
     };
     exchanges.forget_done(messages);

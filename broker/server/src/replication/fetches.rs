@@ -12,7 +12,7 @@ use primer::{
                 wire::{Addressee, Addressees, Notice},
             },
         },
-        journal::{Loaded, QueueId},
+        storage::{Loaded, QueueId},
     },
 };
 use primer_core::{
@@ -121,14 +121,14 @@ async fn read(
     page: Vec<(MessageId, Source)>,
 ) -> Vec<(MessageId, Message, Vec<u8>)> {
     let want = |(_, source): &(MessageId, Source)| match source {
-        Source::Store(queue, stub) => Some(primer::internal::journal::want(*queue, stub)),
+        Source::Store(queue, stub) => Some(primer::internal::storage::want(*queue, stub)),
         Source::Memory(..) => None,
     };
     let wants = page.iter().filter_map(want).collect::<Vec<_>>();
     let mut loaded = Vec::new();
-    if let Some(journal) = hub.plane.journal().filter(|_| !wants.is_empty()) {
+    if let Some(storage) = hub.plane.storage().filter(|_| !wants.is_empty()) {
         let (sender, receiver) = oneshot::channel();
-        journal.store().load(wants, move |loaded| drop(sender.send(loaded)));
+        storage.store().load(wants, move |loaded| drop(sender.send(loaded)));
         loaded = receiver.await.unwrap_or_default();
     }
     let mut loaded = loaded.into_iter();

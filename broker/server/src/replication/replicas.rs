@@ -11,14 +11,14 @@ use primer::{
         cluster::{
             Confirmation, NodeId,
             session::{
-                MessageId, MessageIdSet, Purpose, Replica, Report,
+                MessageId, MessageIdSet, Purpose, Report, SessionReplica,
                 admission::DiskHealth,
                 claim, new_writer,
                 ownership::{Moving, Ownership},
                 wire::{Notice, SessionReport},
             },
         },
-        journal::Change,
+        storage::Change,
     },
     limits::COPIES_DISK_PERCENT,
 };
@@ -40,7 +40,7 @@ use crate::{
         replication_state::Replication,
         state::{
             durable::{Durable, disk_health},
-            replica::{SessionReplica, store_done},
+            replica::{ReplicaState, store_done},
         },
     },
 };
@@ -71,7 +71,7 @@ pub(crate) fn replicate(
             store_done(durable, note.first_writer, &done, true);
         }
     }
-    let mut replica = SessionReplica::new(Replica::new(writer(), done), note, Ownership::new(cluster.node()));
+    let mut replica = ReplicaState::new(SessionReplica::new(writer(), done), note, Ownership::new(cluster.node()));
     let message_id = |position: u64| message_id_of(position).unwrap_or(first(position));
     let is_leased = |position: &Position| {
         matches!(state.active.queue.peek(*position), Some(Left::Item(Queued { lease: Some(_), .. })))
@@ -88,10 +88,10 @@ pub(crate) fn replicate(
 /// Gives a replica its place in the store, unless it has one. Until then, a start finds the session in its rows.
 pub(crate) fn ensure_stored(plane: &Plane, registry: &Registry, state: &mut SessionState) {
     let Some(replica) = state.replica.as_ref().filter(|_| state.durable.is_none()) else { return };
-    let (Some(journal), Some(cluster)) = (plane.journal(), plane.node.cluster()) else { return };
+    let (Some(storage), Some(cluster)) = (plane.storage(), plane.node.cluster()) else { return };
     let Some(session) = registry.get(&state.client_id) else { return };
     let absent_ms = replica.ownership.absent_ms(plane.clock.now_ms());
-    let mut durable = Durable::define(journal, &session);
+    let mut durable = Durable::define(storage, &session);
     for whole in state.subscriptions.filters().all() {
         let row = cluster.session_row(&schema::subscription_key(&state.client_id, &whole)).and_then(|(row, _)| row);
         if let Some(subscription) = row.as_ref().and_then(|row| row.get(size_of::<u64>()..)) {
@@ -139,7 +139,7 @@ pub(crate) fn merge(hub: &Hub, state: &mut SessionState, from: NodeId, report: &
     replica.exchanges.forget_done(&replica.messages);
     let mut removed = replica.messages.handle_report(&view, from, report);
     if let Some(durable) = &mut state.durable {
-        removed.iter().for_each(|position| durable.promptness.on_finished(*position, || hub.plane.clock.now_ms()));
+        removed.iter().for_each(|position| durable.latency_probe.on_finished(*position, || hub.plane.clock.now_ms()));
     }
     state.remove_all(&removed);
     removed.sort_unstable();
@@ -214,7 +214,7 @@ fn tell_exchanges(hub: &Hub, state: &mut SessionState) {
     }
 }
 
-/// Makes a former holder a stub, in [two calls](SessionReplica::retire).
+/// Makes a former holder a stub, in [two calls](ReplicaState::retire).
 ///
 /// While a member is away, the node keeps everything: that member may hold messages that only this node knows to be
 /// done, and the node may have to stand in again.
@@ -228,9 +228,9 @@ pub(crate) fn retire(plane: &Plane, replication: &Replication, state: &mut Sessi
         return state.schedule(replication);
     }
     state.active.machine = Session::default();
-    if let Some((mut durable, journal)) = state.durable.take().zip(plane.journal()) {
+    if let Some((mut durable, storage)) = state.durable.take().zip(plane.storage()) {
         durable.change(Change::Drop(durable.queue));
-        durable.note(journal);
+        durable.note(storage);
     }
     state.account(plane);
 }
@@ -266,7 +266,7 @@ pub(crate) fn outlives_expiry(plane: &Plane, replication: &Replication, state: &
             state.active.queue.len() > bounds.messages_max / 2 || state.active.queue.bytes() > bounds.bytes_max / 2;
         is_half_full && bounds.overflow == OverflowPolicy::Reject
             || state.memory.is_exhausted(&plane.budget)
-            || plane.journal().is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT))
+            || plane.storage().is_some_and(|storage| storage.is_above(COPIES_DISK_PERCENT))
             || state.subscriptions.filters().any(|filter| filter.starts_with(SHARE))
     };
     is_in_doubt && now_ms < state.lifetime.ends_at_ms().saturating_add(EXPIRY_GRACE_MS) && !is_in_the_way()

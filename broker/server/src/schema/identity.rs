@@ -6,7 +6,7 @@ use std::{net::IpAddr, ops::Not, sync::Arc};
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::access::{Credential, Grant, Identity, Standing};
+use crate::access::{Credential, Grant, Identity, Verification};
 
 /// An [`Identity`] without its secret and its port.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ impl IdentityRecord {
             client_id: identity.client_id.to_string(),
             user: identity.username.as_deref().map(Into::into),
             address: identity.peer.ip().to_canonical().to_string(),
-            is_proven: identity.standing == Standing::Proven,
+            is_proven: identity.verification == Verification::Proven,
             is_certified: identity.is_certified,
             is_local: identity.is_local,
             is_operator: identity.is_operator,
@@ -79,7 +79,7 @@ impl IdentityRecord {
             client_id: self.client_id.as_str().into(),
             username: self.user.as_deref().map(Into::into),
             peer: (self.ip()?, 0).into(),
-            standing: if self.is_proven { Standing::Proven } else { Standing::Claimed },
+            verification: if self.is_proven { Verification::Proven } else { Verification::Claimed },
             is_certified: self.is_certified,
             is_local: self.is_local,
             is_operator: self.is_operator,
@@ -146,7 +146,7 @@ mod tests {
                     client_id: "c-1".into(),
                     username: username.map(Into::into),
                     peer: addresses[index % 2].parse().unwrap(),
-                    standing: if is(0) { Standing::Proven } else { Standing::Claimed },
+                    verification: if is(0) { Verification::Proven } else { Verification::Claimed },
                     is_local: is(1),
                     credential: Credential::default(),
                     is_certified: is(2),

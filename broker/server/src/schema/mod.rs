@@ -37,7 +37,7 @@
 //!
 //! key in the queue `$delayed`: flags; identity of the publisher, if its rights are checked when the message is due
 //!
-//! content          as `primer::internal::journal::content`
+//! content          as `primer::internal::storage::content`
 //! flags            QoS in the two lowest bits, 4 retain
 //! ```
 
@@ -50,7 +50,7 @@ use std::sync::Arc;
 use primer::internal::{
     cluster::{Stamp, session::MessageId},
     frontend::Clock,
-    journal::LoadedMessage,
+    storage::LoadedMessage,
 };
 use primer_core::{
     address::SHARE,
@@ -69,7 +69,7 @@ pub use self::{
     subscription::{LogPosition, SubscriptionRecord},
     will::WillRecord,
 };
-pub use primer::internal::journal::content::{head as content_head, message, parts};
+pub use primer::internal::storage::content::{head as content_head, message, parts};
 /// First byte of the name of a session's queue.
 pub const SESSION: u8 = b's';
 /// First byte of the name of a queue that holds a will whose session ends with the connection.

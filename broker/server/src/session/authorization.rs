@@ -14,7 +14,7 @@ pub(crate) fn restore_reader(hub: &Hub, state: &mut SessionState, mut identity: 
     if identity.client_id == state.client_id {
         identity.client_id = Arc::clone(&state.client_id); // one copy of the text
     }
-    state.memory.join(&hub.parties, &identity);
+    state.memory.join(&hub.tenants, &identity);
     state.will.set_user(&identity);
     state.rights.set_reader(&Arc::new(identity));
     check_subscriptions(hub, state, true);
@@ -83,9 +83,9 @@ fn check_will(hub: &Hub, state: &mut SessionState) {
     {
         will.give_up(&hub.plane, &hub.stats, &state.client_id);
         state.cancel_will(&hub.replication);
-        if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
+        if let (Some(durable), Some(storage)) = (&mut state.durable, hub.plane.storage()) {
             durable.remove(schema::WILL.into());
-            durable.note(journal);
+            durable.note(storage);
         }
     }
 }

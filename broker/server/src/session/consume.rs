@@ -131,7 +131,7 @@ impl<'s> Consumer<'s> {
             u32::try_from(state.active.machine.credit() + state.active.machine.in_flight()).unwrap_or(u32::MAX);
         let prefetch = window.min(consuming.prefetch().unwrap_or(u32::MAX)).clamp(1, PREFETCH_MAX);
         let is_adaptive = consuming.prefetch().is_none();
-        let party = state.rights.reader().map(|reader| reader.party()).unwrap_or_default();
+        let tenant = state.rights.reader().map(|reader| reader.tenant()).unwrap_or_default();
         let worker = Worker {
             node: &hub.plane.node,
             budget: &hub.plane.budget,
@@ -140,9 +140,9 @@ impl<'s> Consumer<'s> {
             denials: &hub.stats.denials,
             dialect: hub.settings.options().dialect,
             is_stopping: hub.shutdown.is_stopping(),
-            membership: state.memory.membership(),
+            account: state.memory.account(),
             restricted: state.rights.reader_with_rules(&hub.access),
-            options: ConsumeOptions { is_adaptive, keeps_leases: true, party, ..ConsumeOptions::prefetch(prefetch) },
+            options: ConsumeOptions { is_adaptive, keeps_leases: true, tenant, ..ConsumeOptions::prefetch(prefetch) },
             is_v5: state.active.machine.version().is_some_and(Version::is_v5),
         };
         Some(Self { consuming, client_id: &state.client_id, worker })

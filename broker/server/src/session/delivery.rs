@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use primer::internal::{
     cluster::session::MessageId,
-    journal::{Ticket, Whereabouts},
+    storage::{Location, Ticket},
 };
 use primer_core::{
     backlog::Item,
@@ -68,7 +68,7 @@ pub(crate) struct Queued {
     /// Content; `None` while the message is only in the store.
     pub(crate) message: Option<Message>,
     /// Location in the store, if the session is persistent.
-    pub(crate) at: Whereabouts,
+    pub(crate) at: Location,
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
     /// True if the publisher has set the retain flag. Only a cluster needs to know.
@@ -88,7 +88,7 @@ impl Queued {
         let cost = cost(message.len(), &ids);
         let expires_at_ms = message.expires_at_ms();
         let message = Some(message);
-        let at = Whereabouts::Nowhere;
+        let at = Location::Nowhere;
         Self { message, at, qos, retain, was_retained: false, ids, share, lease: None, cost, expires_at_ms }
     }
 
@@ -96,7 +96,7 @@ impl Queued {
     pub(crate) const fn blank() -> Self {
         Self {
             message: None,
-            at: Whereabouts::Nowhere,
+            at: Location::Nowhere,
             qos: QoS::AtMostOnce,
             retain: false,
             was_retained: false,
@@ -135,7 +135,7 @@ impl Queued {
     /// Returns the ticket, unless the message is written or needs no write.
     pub(crate) fn unwritten(&self) -> Option<&Arc<Ticket>> {
         match &self.at {
-            Whereabouts::With(ticket) if ticket.written().is_none() => Some(ticket),
+            Location::With(ticket) if ticket.written().is_none() => Some(ticket),
             _ => None,
         }
     }
@@ -143,7 +143,7 @@ impl Queued {
     /// Returns true if the store has refused the message after it was queued. The publisher has received no
     /// acknowledgement.
     pub(crate) fn is_withdrawn(&self) -> bool {
-        matches!(&self.at, Whereabouts::With(ticket) if ticket.is_withdrawn())
+        matches!(&self.at, Location::With(ticket) if ticket.is_withdrawn())
     }
 }
 
@@ -166,7 +166,7 @@ impl Item for Queued {
     }
 
     fn is_durable(&self) -> bool {
-        !matches!(self.at, Whereabouts::Nowhere)
+        !matches!(self.at, Location::Nowhere)
     }
 
     fn is_void(&self) -> bool {
@@ -175,9 +175,9 @@ impl Item for Queued {
 
     fn stub(&self) -> Option<(u64, u32)> {
         match &self.at {
-            Whereabouts::At { sequence, len } => Some((*sequence, *len)),
-            Whereabouts::With(ticket) => ticket.written(),
-            Whereabouts::Released(_) | Whereabouts::Nowhere => None,
+            Location::At { sequence, len } => Some((*sequence, *len)),
+            Location::With(ticket) => ticket.written(),
+            Location::Released(_) | Location::Nowhere => None,
         }
     }
 }

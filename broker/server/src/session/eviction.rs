@@ -1,4 +1,4 @@
-//! Relief for spent budgets: the parties with the most bytes give up messages and connections.
+//! Relief for spent budgets: the tenants with the most bytes give up messages and connections.
 
 use std::sync::Arc;
 
@@ -25,12 +25,12 @@ pub(crate) async fn relieve_urgently(hub: &Hub) -> Instant {
     Instant::now() + pause
 }
 
-/// Frees memory of the largest party near its share. Closes connections that do not read, and drops
-/// queued messages, starting with the largest session. Handles one party per call, because the memory becomes
+/// Frees memory of the largest tenant near its share. Closes connections that do not read, and drops
+/// queued messages, starting with the largest session. Handles one tenant per call, because the memory becomes
 /// free with a delay.
 pub(crate) async fn relieve(hub: &Hub) {
-    hub.parties.give_back();
-    let Some(party) = hub.parties.greediest(&hub.plane.budget) else { return };
+    hub.tenants.give_back();
+    let Some(tenant) = hub.tenants.greediest(&hub.plane.budget) else { return };
     let mut sessions: Vec<(usize, Arc<SharedSession>)> = Vec::new();
     for (index, session) in hub.registry.all().into_iter().enumerate() {
         if index % SWEEP_SLICE == SWEEP_SLICE - 1 {
@@ -38,7 +38,7 @@ pub(crate) async fn relieve(hub: &Hub) {
         }
         let bytes = {
             let state = session.lock();
-            if state.memory.membership().number() == Some(Arc::as_ptr(&party) as usize) {
+            if state.memory.account().number() == Some(Arc::as_ptr(&tenant) as usize) {
                 state.memory.charged()
             } else {
                 0
@@ -49,10 +49,10 @@ pub(crate) async fn relieve(hub: &Hub) {
         }
     }
     sessions.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
-    // Each freed byte raises the party's share by four bytes.
-    let mut excess = party.excess(&hub.plane.budget).div_ceil(5);
+    // Each freed byte raises the tenant's share by four bytes.
+    let mut excess = tenant.excess(&hub.plane.budget).div_ceil(5);
     for (_, session) in sessions {
-        if excess == 0 && !party.lacks_headroom(&hub.plane.budget) {
+        if excess == 0 && !tenant.lacks_headroom(&hub.plane.budget) {
             break;
         }
         let mut state = session.lock();
@@ -68,12 +68,12 @@ pub(crate) async fn relieve(hub: &Hub) {
 struct OfSession {
     hub: Arc<Hub>,
     session: Arc<SharedSession>,
-    party: usize,
+    tenant: usize,
 }
 
 impl Holder for OfSession {
-    fn party(&self) -> usize {
-        self.party
+    fn tenant(&self) -> usize {
+        self.tenant
     }
 
     fn bytes(&self) -> u64 {
@@ -93,7 +93,7 @@ impl Holder for OfSession {
     }
 }
 
-/// Frees disk space when the store's budget is spent: the largest parties evict their oldest messages. Returns the
+/// Frees disk space when the store's budget is spent: the largest tenants evict their oldest messages. Returns the
 /// approximate number of freed bytes.
 pub(crate) async fn make_room(hub: &Hub, room: &Room) -> u64 {
     let Some(me) = hub.me() else { return 0 };
@@ -102,13 +102,13 @@ pub(crate) async fn make_room(hub: &Hub, room: &Room) -> u64 {
         if index % SWEEP_SLICE == SWEEP_SLICE - 1 {
             tokio::task::yield_now().await;
         }
-        let party = {
+        let tenant = {
             let state = session.lock();
             let has_some = state.durable.is_some() && !state.active.queue.is_empty();
-            has_some.then(|| state.memory.membership().number().unwrap_or(Arc::as_ptr(&session) as usize))
+            has_some.then(|| state.memory.account().number().unwrap_or(Arc::as_ptr(&session) as usize))
         };
-        if let Some(party) = party {
-            sessions.push(Box::new(OfSession { hub: Arc::clone(&me), session, party }));
+        if let Some(tenant) = tenant {
+            sessions.push(Box::new(OfSession { hub: Arc::clone(&me), session, tenant }));
         }
     }
     crate::blocking::run(true, || hub.plane.node.backend().make_room(room, sessions))

@@ -12,7 +12,7 @@ use std::{
 use primer::internal::frontend::{DataPlane, name};
 
 use super::{
-    Subscription, registry::Registry, replication_state::Replication, uncommitted::Uncommitted, user_budget::Parties,
+    Subscription, registry::Registry, replication_state::Replication, uncommitted::Uncommitted, user_budget::Tenants,
     will::WaitingWills,
 };
 use crate::{
@@ -43,7 +43,7 @@ pub(crate) struct Hub {
     pub(crate) shutdown: Shutdown,
     pub(crate) registry: Registry,
     /// Users and addresses that share the budgets.
-    pub(crate) parties: Parties,
+    pub(crate) tenants: Tenants,
     /// State of the replicated sessions.
     pub(crate) replication: Replication,
     /// Moves of data that depend on pending commits.
@@ -77,7 +77,7 @@ impl Hub {
             timers: Timers::new(),
             shutdown: Shutdown::default(),
             registry: Registry::default(),
-            parties: Parties::default(),
+            tenants: Tenants::default(),
             uncommitted: Uncommitted::default(),
             waiting_wills: WaitingWills::default(),
             outlets: Outlets::default(),

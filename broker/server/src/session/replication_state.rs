@@ -21,7 +21,7 @@ use primer::{
             session::{View, pending_work::PendingWork, wills::KeptWills},
         },
         frontend::Clock,
-        journal::CommitId,
+        storage::CommitId,
     },
 };
 use primer_core::message::Message;

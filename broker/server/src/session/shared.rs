@@ -170,13 +170,13 @@ pub(crate) struct Subscription {
 
 #[cfg(test)]
 mod tests {
-    use primer::internal::journal::QueueId;
+    use primer::internal::storage::QueueId;
     use primer_core::backlog::Position;
     use primer_mqtt::codec::packet::PacketId;
 
     use super::*;
     use crate::{
-        access::{Identity, Standing},
+        access::{Identity, Verification},
         session::state::attachment::{Attachment, Connected},
     };
 
@@ -211,7 +211,7 @@ mod tests {
             client_id: "pump".into(),
             username: None,
             peer: ([10, 0, 0, 7], 40_000).into(),
-            standing: Standing::Claimed,
+            verification: Verification::Claimed,
             is_local: false,
             is_certified: false,
             allow_anonymous: None,

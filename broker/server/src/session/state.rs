@@ -25,7 +25,7 @@ use primer::{
     drops::Reason,
     internal::{
         cluster::{Stamp, last_values::Recipient, session::admission::Dropped},
-        journal::{self, Change, CommitId, Whereabouts},
+        storage::{self, Change, CommitId, Location},
     },
 };
 use primer_core::{
@@ -46,7 +46,7 @@ use self::{
     durable::Durable,
     lifetime::Lifetime,
     memory::MemoryAccount,
-    replica::SessionReplica,
+    replica::ReplicaState,
     rights::ReadRights,
     subscriptions::{Subscriber, Subscriptions},
     will_slot::WillSlot,
@@ -89,7 +89,7 @@ pub(crate) struct SessionState {
     /// Stored part of the session; `None` if the session does not outlive the process, or only in its rows.
     pub(crate) durable: Option<Box<Durable>>,
     /// Part of a persistent session in a cluster.
-    pub(crate) replica: Option<Box<SessionReplica>>,
+    pub(crate) replica: Option<Box<ReplicaState>>,
     /// Time in the cluster at which the client has last connected, at any node.
     pub(crate) claim: Option<Box<Stamp>>,
     pub(crate) traffic: Traffic,
@@ -152,17 +152,17 @@ impl SessionState {
         self.active.queue.for_each_leased(|item| match item.stub().filter(|_| item.is_durable()) {
             Some((sequence, len)) => {
                 item.message = None;
-                item.at = Whereabouts::At { sequence, len };
+                item.at = Location::At { sequence, len };
             }
             None => item.message = item.message.as_ref().map(Message::compact),
         });
-        if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
+        if let (Some(durable), Some(storage)) = (&mut self.durable, hub.plane.storage()) {
             self.active.queue.page_out();
             durable.detach();
-            let gone_at = journal.to_steady(now_ms).unwrap_or(schema::ENDED);
+            let gone_at = storage.to_steady(now_ms).unwrap_or(schema::ENDED);
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
             durable.put(schema::EXPIRY.into(), self.lifetime.expiry_s().to_le_bytes().into());
-            durable.note(journal);
+            durable.note(storage);
             durable.give_back();
         }
         self.account(&hub.plane);
@@ -183,7 +183,7 @@ impl SessionState {
         let mut left: Vec<Queued> = self.active.queue.drain().collect();
         if let Some(durable) = self.durable.take() {
             left.extend(newer);
-            left.iter().for_each(|item| journal::release(&item.at));
+            left.iter().for_each(|item| storage::release(&item.at));
             let is_shared = self.subscriptions.filters().any(|filter| filter.starts_with("$share/"));
             rest = Some(StoredRest { durable, stubs, is_shared, has_will: self.will.is_some() });
         }
@@ -194,8 +194,8 @@ impl SessionState {
 
     /// Stores the terms of a session without a connection here. `absent_ms` is `None` during a connection elsewhere.
     pub(crate) fn store_terms(&mut self, plane: &Plane, absent_ms: Option<u64>) {
-        let (Some(durable), Some(journal)) = (&mut self.durable, plane.journal()) else { return };
-        let now = journal.to_steady(plane.clock.now_ms());
+        let (Some(durable), Some(storage)) = (&mut self.durable, plane.storage()) else { return };
+        let now = storage.to_steady(plane.clock.now_ms());
         let earliest = schema::ENDED.plus_ms(1);
         match absent_ms.zip(now).map(|(absent_ms, now)| now.minus_ms(absent_ms).max(earliest)) {
             Some(gone_at) => durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into()),
@@ -210,7 +210,7 @@ impl SessionState {
             Some(reader) => durable.put(schema::USER.into(), schema::identity(reader).into()),
             None => durable.remove(schema::USER.into()),
         }
-        durable.note(journal);
+        durable.note(storage);
     }
 
     /// Drops the will of a connected client.
@@ -339,7 +339,7 @@ impl SessionState {
         }
         // Read before the messages are checked: a message that is not durable at its check is in this commit
         // or a later one.
-        let next = hub.plane.journal().filter(|_| self.durable.is_some()).map(|journal| journal.store().next());
+        let next = hub.plane.storage().filter(|_| self.durable.is_some()).map(|storage| storage.store().next());
         let mut held = Vec::new();
         let mut holds = self.holds_packets();
         while self.backlog() + held.len() < PUMP_BYTES_MAX && self.credit(&hub.plane) > 0 {
@@ -464,9 +464,9 @@ impl SessionState {
     /// Holds packets back until the changes of the session are durable.
     pub(crate) fn hold_packets(&mut self, plane: &Plane, held: Vec<u8>) {
         if !held.is_empty()
-            && let (Some(durable), Some(journal)) = (&mut self.durable, plane.journal())
+            && let (Some(durable), Some(storage)) = (&mut self.durable, plane.storage())
         {
-            let commit = durable.submit(journal);
+            let commit = durable.submit(storage);
             durable.hold(commit, held);
         }
     }
@@ -539,10 +539,10 @@ impl SessionState {
             }
             _ => None,
         };
-        let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) else { return Ok(false) };
+        let (Some(durable), Some(storage)) = (&mut self.durable, hub.plane.storage()) else { return Ok(false) };
         if is_complete {
             durable.remove(key);
-            durable.note(journal);
+            durable.note(storage);
             return Ok(matches!(step, Step::Credit));
         }
         if pubrec.is_none() {
@@ -550,7 +550,7 @@ impl SessionState {
         } else if delivered.is_some_and(|reason| !reason.is_error()) {
             durable.put(key, self.active.machine.last_pubrec().to_le_bytes().into());
         }
-        let commit = durable.submit(journal);
+        let commit = durable.submit(storage);
         durable.hold(commit, answer);
         Ok(delivered.is_some())
     }
@@ -559,7 +559,7 @@ impl SessionState {
     /// if the answer is a PUBREC.
     fn end_delivery(&mut self, hub: &Hub, position: Position, reason: ReasonCode, pubrec: Option<PacketId>) {
         if let Some(durable) = &mut self.durable {
-            durable.promptness.on_finished(position.0, || hub.plane.clock.now_ms());
+            durable.latency_probe.on_finished(position.0, || hub.plane.clock.now_ms());
         }
         let item = self.take_out(position);
         if let Some(lease) = item.and_then(|item| item.lease) {
@@ -605,7 +605,7 @@ impl SessionState {
     pub(crate) fn remove_all(&mut self, positions: &[u64]) {
         for position in positions.iter().copied().map(Position) {
             if let Some(left) = self.active.queue.remove(position) {
-                self.store_gone(position, durable::whereabouts(left));
+                self.store_gone(position, durable::location(left));
             }
         }
     }
@@ -638,8 +638,8 @@ impl SessionState {
     /// Accounts for the messages that the queue has dropped, and passes all changes to the store.
     pub(crate) fn count_dropped(&mut self, hub: &Hub) {
         self.note_dropped(hub);
-        if let (Some(durable), Some(journal)) = (&mut self.durable, hub.plane.journal()) {
-            durable.note(journal);
+        if let (Some(durable), Some(storage)) = (&mut self.durable, hub.plane.storage()) {
+            durable.note(storage);
         }
     }
 
@@ -658,7 +658,7 @@ impl SessionState {
         }
         if self.durable.is_some() {
             for (position, left) in self.active.queue.take_left() {
-                self.store_gone(position, durable::whereabouts(left));
+                self.store_gone(position, durable::location(left));
             }
         }
     }
@@ -673,7 +673,7 @@ impl SessionState {
                 Left::Item(item) => (item.expires_at_ms, item.stub().map(|(sequence, _)| sequence)),
                 Left::Stub(stub) => (stub.expires_at_ms, Some(stub.reference)),
             };
-            let at = durable::whereabouts(left);
+            let at = durable::location(left);
             let dropped = match now_ms > expires_at_ms {
                 true => Dropped::Expired { is_in_doubt: is_evicted || is_from_before_long_pause(&hub.plane, sequence) },
                 false if is_evicted => Dropped::Evicted,
@@ -689,7 +689,7 @@ impl SessionState {
 
     /// Records for the store that a message has left the queue.
     #[inline]
-    fn store_gone(&mut self, position: Position, at: Whereabouts) {
+    fn store_gone(&mut self, position: Position, at: Location) {
         // A fetched message may still get a position before the first one of the queue.
         let reserved = self.replica.as_ref().and_then(|replica| replica.messages.first_reserved());
         let floor = self.active.queue.floor().min(Position(reserved.unwrap_or(u64::MAX)));
@@ -739,7 +739,7 @@ impl SessionState {
 
     // Memory.
 
-    /// Updates the charges on the budgets of the node and of the session's party.
+    /// Updates the charges on the budgets of the node and of the session's tenant.
     pub(crate) fn account(&mut self, plane: &Plane) {
         let names = self.rights.reader().map_or(0, |reader| reader.bytes());
         let fixed = SESSION_BYTES
@@ -765,7 +765,7 @@ impl SessionState {
         }
     }
 
-    /// Frees memory of a session whose party exceeds its share. Closes a connection that does not read, or else drops
+    /// Frees memory of a session whose tenant exceeds its share. Closes a connection that does not read, or else drops
     /// the oldest queued messages. Returns the number of bytes that this frees.
     pub(crate) fn let_go(&mut self, hub: &Hub) -> usize {
         if self.attachment.is_blocked() && self.attachment.close_reason().is_none() {
@@ -883,9 +883,8 @@ impl SessionState {
         // Messages in flight can be neither dropped nor left to the disk. Without this limit, a client with a large
         // window that acknowledges nothing would take the memory of all others.
         let in_flight = self.active.queue.leased_bytes();
-        let lacks_memory = || {
-            self.memory.membership().is_crowded_by(&plane.budget, in_flight) || self.memory.is_exhausted(&plane.budget)
-        };
+        let lacks_memory =
+            || self.memory.account().is_crowded_by(&plane.budget, in_flight) || self.memory.is_exhausted(&plane.budget);
         let must_acknowledge =
             in_flight >= self.active.queue.bounds().bytes_max || in_flight > PUMP_BYTES_MAX && lacks_memory();
         if must_acknowledge { 0 } else { self.active.machine.credit() }
@@ -919,10 +918,10 @@ impl SessionState {
         let budget = &plane.budget;
         match self.active.queue.memory() - self.active.queue.leased_bytes() {
             0 => false,
-            1..=PUMP_BYTES_MAX if self.is_connected() => self.memory.membership().is_greedy(budget),
-            1..=PUMP_BYTES_MAX => self.memory.membership().is_nearly_greedy(budget),
+            1..=PUMP_BYTES_MAX if self.is_connected() => self.memory.account().is_greedy(budget),
+            1..=PUMP_BYTES_MAX => self.memory.account().is_nearly_greedy(budget),
             bytes => {
-                !self.active.queue.is_compact(budget.limit()) && self.memory.membership().is_crowded_by(budget, bytes)
+                !self.active.queue.is_compact(budget.limit()) && self.memory.account().is_crowded_by(budget, bytes)
             }
         }
     }
@@ -954,7 +953,7 @@ impl SessionState {
 
     /// Returns true if the session outlives the process, in the store or in its rows.
     pub(crate) fn is_durable(&self, plane: &Plane) -> bool {
-        self.durable.is_some() || self.replica.is_some() && plane.journal().is_some()
+        self.durable.is_some() || self.replica.is_some() && plane.storage().is_some()
     }
 }
 
@@ -1000,6 +999,6 @@ fn note_last_value(
 
 /// Returns true if a message was stored before a pause of the node whose length is in doubt.
 fn is_from_before_long_pause(plane: &Plane, sequence: Option<u64>) -> bool {
-    let (Some(sequence), Some(journal)) = (sequence, plane.journal()) else { return false };
-    journal.is_restored(sequence) && plane.clock.doubtful_off_ms() > 0
+    let (Some(sequence), Some(storage)) = (sequence, plane.storage()) else { return false };
+    storage.is_restored(sequence) && plane.clock.doubtful_off_ms() > 0
 }

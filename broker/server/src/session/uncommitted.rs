@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use parking_lot::Mutex;
 use primer::internal::{
     frontend::{RetainedMessage, Undo},
-    journal::{Change, CommitId, Draft, Journal, QueueId, Whereabouts},
+    storage::{Change, CommitId, Draft, Location, NodeStorage, QueueId},
 };
 use primer_core::{
     backlog::{Stub, Stubs},
@@ -72,8 +72,8 @@ impl Moves {
     }
 
     /// Records the results of commits that have ended.
-    fn decide(&mut self, journal: &Journal) {
-        while let Some(Decided { value: ids, result, .. }) = self.pending.take_decided(journal) {
+    fn decide(&mut self, storage: &NodeStorage) {
+        while let Some(Decided { value: ids, result, .. }) = self.pending.take_decided(storage) {
             for id in ids {
                 if let Some((is_durable, _)) = self.open.get_mut(&id) {
                     *is_durable = Some(result.is_ok());
@@ -83,8 +83,8 @@ impl Moves {
     }
 
     /// Returns the numbers of the moves whose commits have ended.
-    pub(crate) fn decided(&mut self, journal: &Journal) -> Vec<u64> {
-        self.decide(journal);
+    pub(crate) fn decided(&mut self, storage: &NodeStorage) -> Vec<u64> {
+        self.decide(storage);
         self.open.iter().filter(|(_, (is_durable, _))| is_durable.is_some()).map(|(id, _)| *id).collect()
     }
 
@@ -121,20 +121,20 @@ impl Moves {
 
 impl Replaced {
     /// Completes a durable replacement: removes an inherited previous message, which the commit did not remove.
-    pub(crate) fn let_go(self, journal: &Journal, draft: &mut Draft) {
+    pub(crate) fn let_go(self, storage: &NodeStorage, draft: &mut Draft) {
         if let Some(kept) = self.before.and_then(|before| before.kept).filter(|_| self.inherits) {
-            draft.change(kept.gone(journal.retained.id));
+            draft.change(kept.gone(storage.retained.id));
         }
     }
 
     /// Restores the previous message after its replacement was refused. Returns the topic, unless a later message has
     /// replaced both.
-    pub(crate) fn put_back(self, plane: &Plane, journal: &Journal, draft: &mut Draft) -> Option<Box<str>> {
+    pub(crate) fn put_back(self, plane: &Plane, storage: &NodeStorage, draft: &mut Draft) -> Option<Box<str>> {
         let Self { topic, position, before, .. } = self;
-        let queue = journal.retained.id;
+        let queue = storage.retained.id;
         if let Some(position) = position {
             // The refused message may be in the file nevertheless.
-            draft.change(Change::Gone { queue, position, floor: 0, at: Whereabouts::Nowhere });
+            draft.change(Change::Gone { queue, position, floor: 0, at: Location::Nowhere });
         }
         match plane.retained.put_back(&plane.budget, &topic, position, before) {
             Ok(()) => {
@@ -166,12 +166,12 @@ impl Uncommitted {
     }
 
     /// Records the commit of the moves in a submitted batch.
-    pub(crate) fn handed_over(&self, hub: &Hub, journal: &Journal, moved: Vec<u64>, commit: CommitId) {
+    pub(crate) fn handed_over(&self, hub: &Hub, storage: &NodeStorage, moved: Vec<u64>, commit: CommitId) {
         let mut moves = self.0.lock();
         let is_leftover = |id: &u64| matches!(moves.open.get(id), Some((_, Moved::Leftover(_))));
         let has_leftover = moved.iter().any(is_leftover);
         moves.pending.add(commit, moved);
-        moves.decide(journal);
+        moves.decide(storage);
         // Durable moves need no entry any more.
         while let Some(entry) = moves.open.first_entry()
             && let (Some(true), moved) = entry.get()
@@ -180,16 +180,16 @@ impl Uncommitted {
             entry.remove();
         }
         drop(moves);
-        if has_leftover && hub.me().is_none_or(|hub| !journal.store().wake_when(commit, &alarm(&hub))) {
+        if has_leftover && hub.me().is_none_or(|hub| !storage.store().wake_when(commit, &alarm(&hub))) {
             hub.timers.wake_housekeeper();
         }
     }
 
     /// Reverts the notes of rules about the publishes of failed commits, the newest first. Must be called before the
     /// publishers get their answers: the rules have to treat a repeated publish as new.
-    pub(crate) fn take_back_remembered(&self, journal: &Journal) {
+    pub(crate) fn take_back_remembered(&self, storage: &NodeStorage) {
         let mut moves = self.0.lock();
-        moves.decide(journal);
+        moves.decide(storage);
         let is_refused = |one: &(Option<bool>, Moved)| matches!(one, (Some(false), Moved::Remembered(_)));
         let ids: Vec<u64> = moves.open.iter().rev().filter(|(_, one)| is_refused(one)).map(|(id, _)| *id).collect();
         for id in ids {

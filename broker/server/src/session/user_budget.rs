@@ -1,7 +1,7 @@
-//! Parties that share the node's budgets. A party is a user, or an address if no user name is proven. All sessions of a
-//! party count together.
+//! Tenants that share the node's budgets. A tenant is a user, or an address if no user name is proven. All sessions of
+//! a tenant count together.
 //!
-//! While there is enough memory, no party is limited. [`Budget::excess`] defines the share of a party.
+//! While there is enough memory, no tenant is limited. [`Budget::excess`] defines the share of a tenant.
 
 pub(crate) mod kept_messages;
 
@@ -16,14 +16,14 @@ use primer::{
         frontend::{Budget, Charge, Deposit},
     },
 };
-use primer_core::shares::PartyId;
+use primer_core::shares::TenantId;
 
 use crate::{
     access::{Identity, network_of},
     limits::BROWSES_MAX,
 };
 
-/// Name of a party.
+/// Name of a tenant.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Name {
     User(Arc<str>),
@@ -37,20 +37,20 @@ impl Name {
     }
 }
 
-/// Number of queues that a party may have created by using their names when memory is short.
+/// Number of queues that a tenant may have created by using their names when memory is short.
 const QUEUES_FREE: usize = 1_000;
 
 /// Lock that a `$browse` subscription holds while it has a page in memory. Each of them has a clone.
 pub(crate) type BrowseTurn = Arc<tokio::sync::Mutex<()>>;
 
-/// Resources of a party.
+/// Resources of a tenant.
 #[derive(Debug)]
-pub(crate) struct Party {
+pub(crate) struct Tenant {
     memory: Budget,
-    /// Budget charged with the queues that the party's publishes and subscriptions have created. Each of these queues
+    /// Budget charged with the queues that the tenant's publishes and subscriptions have created. Each of these queues
     /// holds a clone.
     queues: Arc<Budget>,
-    /// Bytes of the party's retained and delayed messages, and the number of the delayed ones. Each message holds a
+    /// Bytes of the tenant's retained and delayed messages, and the number of the delayed ones. Each message holds a
     /// clone.
     kept: Arc<Budget>,
     delayed: Arc<Budget>,
@@ -58,30 +58,30 @@ pub(crate) struct Party {
     browse_turn: BrowseTurn,
 }
 
-impl Party {
+impl Tenant {
     fn new(name: &Name) -> Self {
-        let link_share = Arc::new(LinkShare::of(PartyId::named(name)));
+        let link_share = Arc::new(LinkShare::of(TenantId::named(name)));
         let [queues, kept, delayed] = [(); 3].map(|()| Arc::new(Budget::new(usize::MAX)));
         Self { memory: Budget::new(usize::MAX), queues, kept, delayed, link_share, browse_turn: Arc::default() }
     }
 
-    /// Returns true if the party exceeds its share.
+    /// Returns true if the tenant exceeds its share.
     pub(crate) fn is_greedy(&self, node: &Budget) -> bool {
         self.excess(node) > 0
     }
 
-    /// Returns true if the party is so near its share that its longest backlogs have to shrink.
+    /// Returns true if the tenant is so near its share that its longest backlogs have to shrink.
     pub(crate) fn lacks_headroom(&self, node: &Budget) -> bool {
         self.is_greedy(node) || node.room_of(self.memory.used()) < Budget::headroom(self.memory.used())
     }
 
-    /// Returns the bytes by which the party exceeds its share.
+    /// Returns the bytes by which the tenant exceeds its share.
     pub(crate) fn excess(&self, node: &Budget) -> usize {
         node.excess(self.memory.used())
     }
 
-    /// Charges a new queue to the party. Returns false if the party has created more queues than there are names left,
-    /// or if it has created many and memory is short.
+    /// Charges a new queue to the tenant. Returns false if the tenant has created more queues than there are names
+    /// left, or if it has created many and memory is short.
     fn begins(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
         let begun = Arc::strong_count(&self.queues) - 1;
         let may = begun <= node.backend().queues_left() && (begun < QUEUES_FREE || !budget.is_short());
@@ -92,9 +92,9 @@ impl Party {
     }
 }
 
-/// Returns true if a party has sessions, queues or kept messages.
-fn is_used(party: &Arc<Party>) -> bool {
-    Arc::strong_count(party) > 1 || Arc::strong_count(&party.queues) > 1 || Arc::strong_count(&party.kept) > 1
+/// Returns true if a tenant has sessions, queues or kept messages.
+fn is_used(tenant: &Arc<Tenant>) -> bool {
+    Arc::strong_count(tenant) > 1 || Arc::strong_count(&tenant.queues) > 1 || Arc::strong_count(&tenant.kept) > 1
 }
 
 /// Deposits for the bytes and the number of delayed messages, by the time at which the messages are due.
@@ -111,145 +111,146 @@ impl DelayedDeposits {
     }
 }
 
-/// Parties with sessions, queues or kept messages.
+/// Tenants with sessions, queues or kept messages.
 #[derive(Debug)]
-pub(crate) struct Parties {
-    by_name: Mutex<HashMap<Name, Arc<Party>>>,
+pub(crate) struct Tenants {
+    by_name: Mutex<HashMap<Name, Arc<Tenant>>>,
     pub(crate) delayed: DelayedDeposits,
-    /// Bytes that all parties keep in the [reserve](kept_messages::Pool::Reserve).
+    /// Bytes that all tenants keep in the [reserve](kept_messages::Pool::Reserve).
     reserve: Arc<Budget>,
 }
 
-impl Default for Parties {
+impl Default for Tenants {
     fn default() -> Self {
         let reserve = Arc::new(Budget::new(usize::MAX));
         Self { by_name: Mutex::default(), delayed: DelayedDeposits::default(), reserve }
     }
 }
 
-impl Parties {
-    /// Returns the party of a client.
-    fn of(&self, identity: &Identity) -> Arc<Party> {
+impl Tenants {
+    /// Returns the tenant of a client.
+    fn of(&self, identity: &Identity) -> Arc<Tenant> {
         self.named(Name::of(identity))
     }
 
-    /// Returns the share of a client's party in the links to other nodes.
+    /// Returns the share of a client's tenant in the links to other nodes.
     pub(crate) fn link_share(&self, identity: &Identity) -> Arc<LinkShare> {
         Arc::clone(&self.of(identity).link_share)
     }
 
-    fn named(&self, name: Name) -> Arc<Party> {
-        let mut parties = self.by_name.lock();
+    fn named(&self, name: Name) -> Arc<Tenant> {
+        let mut tenants = self.by_name.lock();
         // Users that come and go must not make the map grow. Afterwards, half of the map is free, so this is rare.
-        if parties.len() == parties.capacity() {
-            parties.retain(|_, party| is_used(party));
-            let used = parties.len();
-            parties.reserve(used);
+        if tenants.len() == tenants.capacity() {
+            tenants.retain(|_, tenant| is_used(tenant));
+            let used = tenants.len();
+            tenants.reserve(used);
         }
-        Arc::clone(parties.entry(name).or_insert_with_key(|name| Arc::new(Party::new(name))))
+        Arc::clone(tenants.entry(name).or_insert_with_key(|name| Arc::new(Tenant::new(name))))
     }
 
-    /// Returns true if the party of a client exceeds its share. A client without a session is then refused.
+    /// Returns true if the tenant of a client exceeds its share. A client without a session is then refused.
     pub(crate) fn is_greedy(&self, node: &Budget, identity: &Identity) -> bool {
-        self.by_name.lock().get(&Name::of(identity)).is_some_and(|party| party.is_greedy(node))
+        self.by_name.lock().get(&Name::of(identity)).is_some_and(|tenant| tenant.is_greedy(node))
     }
 
-    /// Removes parties without sessions, queues and kept messages.
+    /// Removes tenants without sessions, queues and kept messages.
     pub(crate) fn give_back(&self) {
-        self.by_name.lock().retain(|_, party| is_used(party));
+        self.by_name.lock().retain(|_, tenant| is_used(tenant));
     }
 
-    /// Returns the party with the most memory if its headroom is in use.
-    pub(crate) fn greediest(&self, node: &Budget) -> Option<Arc<Party>> {
-        let parties = self.by_name.lock();
-        let most = parties.values().max_by_key(|party| party.memory.used());
-        most.filter(|party| party.lacks_headroom(node)).map(Arc::clone)
+    /// Returns the tenant with the most memory if its headroom is in use.
+    pub(crate) fn greediest(&self, node: &Budget) -> Option<Arc<Tenant>> {
+        let tenants = self.by_name.lock();
+        let most = tenants.values().max_by_key(|tenant| tenant.memory.used());
+        most.filter(|tenant| tenant.lacks_headroom(node)).map(Arc::clone)
     }
 }
 
-/// Membership of a session in a party, with the memory used by the session.
+/// Account of a session with its tenant, with the memory used by the session.
 #[derive(Debug, Default)]
-pub(crate) struct Membership {
-    party: Option<Arc<Party>>,
+pub(crate) struct TenantAccount {
+    tenant: Option<Arc<Tenant>>,
     charge: Charge,
 }
 
-impl Membership {
-    /// Assigns the session to the party of a client. The party may differ from the previous one.
-    pub(crate) fn join(&mut self, parties: &Parties, identity: &Identity) {
-        let party = parties.of(identity);
+impl TenantAccount {
+    /// Assigns the session to the tenant of a client. The tenant may differ from the previous one.
+    pub(crate) fn join(&mut self, tenants: &Tenants, identity: &Identity) {
+        let tenant = tenants.of(identity);
         let bytes = self.charge.bytes();
         self.set(0);
-        self.party = Some(party);
+        self.tenant = Some(tenant);
         self.set(bytes);
     }
 
-    /// Returns true if the session has been assigned to a party.
-    pub(crate) const fn has_party(&self) -> bool {
-        self.party.is_some()
+    /// Returns true if the session has been assigned to a tenant.
+    pub(crate) const fn has_tenant(&self) -> bool {
+        self.tenant.is_some()
     }
 
     /// Sets the number of bytes used by the session.
     pub(crate) fn set(&mut self, bytes: usize) {
-        if let Some(party) = &self.party {
-            self.charge.set(&party.memory, bytes);
+        if let Some(tenant) = &self.tenant {
+            self.charge.set(&tenant.memory, bytes);
         }
     }
 
-    /// Returns true if the party exceeds its share.
+    /// Returns true if the tenant exceeds its share.
     pub(crate) fn is_greedy(&self, node: &Budget) -> bool {
-        self.party.as_ref().is_some_and(|party| party.is_greedy(node))
+        self.tenant.as_ref().is_some_and(|tenant| tenant.is_greedy(node))
     }
 
-    /// Returns true if the party must not get a message of `bytes`: the node's budget is spent, or the party has twice
-    /// its share. A burst can come faster than old messages make way, and the rest of the budget belongs to others.
+    /// Returns true if the tenant must not get a message of `bytes`: the node's budget is spent, or the tenant has
+    /// twice its share. A burst can come faster than old messages make way, and the rest of the budget belongs to
+    /// others.
     pub(crate) fn is_at_its_end(&self, node: &Budget, bytes: usize) -> bool {
         // A message that is sent is both in the queue and in the buffer. It must not take the last bytes from smaller
         // ones, but a node with enough memory takes a message of any size.
         let takes_the_rest = node.is_short() && node.used() + 2 * bytes >= node.limit();
-        takes_the_rest || self.party.as_ref().is_some_and(|party| node.excess(party.memory.used() / 2) > 0)
+        takes_the_rest || self.tenant.as_ref().is_some_and(|tenant| node.excess(tenant.memory.used() / 2) > 0)
     }
 
-    /// Returns true if the party has used half of the headroom that long backlogs leave.
+    /// Returns true if the tenant has used half of the headroom that long backlogs leave.
     pub(crate) fn is_nearly_greedy(&self, node: &Budget) -> bool {
-        self.party
+        self.tenant
             .as_ref()
-            .is_some_and(|party| node.room_of(party.memory.used()) < Budget::headroom(party.memory.used()) / 2)
+            .is_some_and(|tenant| node.room_of(tenant.memory.used()) < Budget::headroom(tenant.memory.used()) / 2)
     }
 
-    /// Returns true if a backlog of `bytes` has to be trimmed, so that the party stays below its share.
+    /// Returns true if a backlog of `bytes` has to be trimmed, so that the tenant stays below its share.
     pub(crate) fn is_crowded_by(&self, node: &Budget, bytes: usize) -> bool {
-        self.party.as_ref().is_some_and(|party| node.is_crowding(bytes, party.memory.used()))
+        self.tenant.as_ref().is_some_and(|tenant| node.is_crowding(bytes, tenant.memory.used()))
     }
 
-    /// Returns false if `queue` was just created by the use of its name, and the party may not create another queue.
+    /// Returns false if `queue` was just created by the use of its name, and the tenant may not create another queue.
     pub(crate) fn may_begin(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
         !queue.backend().takes_begun() || self.begins(node, budget, queue)
     }
 
     /// Like [`Self::may_begin`], for a queue that was certainly just created.
     pub(crate) fn begins(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
-        self.party.as_ref().is_none_or(|party| party.begins(node, budget, queue))
+        self.tenant.as_ref().is_none_or(|tenant| tenant.begins(node, budget, queue))
     }
 
-    /// Returns the number of bytes that the party may still use.
+    /// Returns the number of bytes that the tenant may still use.
     pub(crate) fn room(&self, node: &Budget) -> usize {
-        self.party.as_ref().map_or_else(|| node.free(), |party| node.room_of(party.memory.used()))
+        self.tenant.as_ref().map_or_else(|| node.free(), |tenant| node.room_of(tenant.memory.used()))
     }
 
-    /// Returns a place for another `$browse` subscription; `None` if the party has too many.
+    /// Returns a place for another `$browse` subscription; `None` if the tenant has too many.
     pub(crate) fn browse(&self) -> Option<BrowseTurn> {
-        let turn = &self.party.as_ref()?.browse_turn;
+        let turn = &self.tenant.as_ref()?.browse_turn;
         (Arc::strong_count(turn) <= BROWSES_MAX).then(|| Arc::clone(turn))
     }
 
-    /// Returns a number common to all sessions of the party.
+    /// Returns a number common to all sessions of the tenant.
     pub(crate) fn number(&self) -> Option<usize> {
-        self.party.as_ref().map(|party| Arc::as_ptr(party) as usize)
+        self.tenant.as_ref().map(|tenant| Arc::as_ptr(tenant) as usize)
     }
 }
 
-impl Drop for Membership {
+impl Drop for TenantAccount {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -261,28 +262,28 @@ mod tests {
 
     #[test]
     fn users_that_come_and_go_leave_no_parties_behind() {
-        let parties = Parties::default();
+        let tenants = Tenants::default();
         let user = |number: u32| Name::User(number.to_string().into());
-        let staying = parties.named(user(0));
-        (1..10_000).for_each(|number| drop(parties.named(user(number))));
-        assert!(parties.by_name.lock().capacity() < 32 && Arc::ptr_eq(&staying, &parties.named(user(0))));
+        let staying = tenants.named(user(0));
+        (1..10_000).for_each(|number| drop(tenants.named(user(number))));
+        assert!(tenants.by_name.lock().capacity() < 32 && Arc::ptr_eq(&staying, &tenants.named(user(0))));
     }
 
-    /// However many parties are greedy, there is room for another one.
+    /// However many tenants are greedy, there is room for another one.
     #[test]
     fn a_greedy_party_leaves_a_fifth_and_each_other_one_some_of_that() {
         let node = Budget::new(1_000_000);
         let mut charges = Vec::new();
         let mut had = Vec::new();
         for _ in 0..4 {
-            let party = Party::new(&Name::User("x".into()));
+            let tenant = Tenant::new(&Name::User("x".into()));
             let mut of_node = Charge::default();
-            let mut of_party = Charge::default();
+            let mut of_tenant = Charge::default();
             let mut bytes = 0;
-            while !party.is_greedy(&node) {
+            while !tenant.is_greedy(&node) {
                 bytes += 100;
                 of_node.set(&node, bytes);
-                of_party.set(&party.memory, bytes);
+                of_tenant.set(&tenant.memory, bytes);
             }
             had.push(bytes / 1_000);
             charges.push(of_node);

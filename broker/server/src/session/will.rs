@@ -12,7 +12,7 @@ use primer::{
             session::{claim, wire::SessionRow},
         },
         frontend::SubscriberKey,
-        journal::QueueId,
+        storage::QueueId,
     },
 };
 use primer_core::{

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use primer::{
     Browse, BrowseFrom, Envelope,
-    info::{Page, Position, Seen, Standing},
+    info::{DeliveryState, Page, Position, Seen},
     internal::frontend::time_of,
 };
 use primer_core::{
@@ -62,9 +62,9 @@ pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str, t
 
 /// Sends one message. `last` is set for the last message, and contains the start of the next page if there is one.
 fn send(direct: &Direct, name: &str, form: DeliveryForm<'_>, seen: &Seen, last: Option<Option<BrowseFrom>>) {
-    let Seen { envelope, standing, .. } = seen;
+    let Seen { envelope, state, .. } = seen;
     let mut properties = envelope.message().properties().to_vec();
-    describe(&mut properties, envelope, *standing);
+    describe(&mut properties, envelope, *state);
     if let Some(next) = last {
         // The value is short, and so fits.
         let _ = put(&mut properties, Property::User("primer-last", "true"));
@@ -82,7 +82,7 @@ fn send(direct: &Direct, name: &str, form: DeliveryForm<'_>, seen: &Seen, last: 
     direct.send(&form.topic("", &own), &properties, envelope.payload());
 }
 
-fn describe(properties: &mut Vec<u8>, envelope: &Envelope, standing: Standing) {
+fn describe(properties: &mut Vec<u8>, envelope: &Envelope, state: DeliveryState) {
     let mut add = |name: &str, value: &str| {
         // A value that is too long for a property is left out.
         let _ = put(properties, Property::User(name, value));
@@ -91,7 +91,7 @@ fn describe(properties: &mut Vec<u8>, envelope: &Envelope, standing: Standing) {
     add("primer-position", &envelope.position().0.to_string());
     add("primer-time", &envelope.time_unix_ms().to_string());
     add("primer-priority", &envelope.priority().to_string());
-    add("primer-state", standing.name());
+    add("primer-state", state.name());
     if let Some(letter) = envelope.dead_letter() {
         add("primer-dead-reason", letter.reason);
         add("primer-dead-deliveries", &letter.deliveries.to_string());

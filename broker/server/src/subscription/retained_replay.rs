@@ -10,7 +10,7 @@ use primer::{
     internal::{
         cluster::session::MessageId,
         frontend::{RetainedMessage, RetainedPage},
-        journal::{Destinations, Draft, Ticket, Whereabouts},
+        storage::{Destinations, Draft, Location, Ticket},
     },
 };
 use primer_core::time::SteadyTime;
@@ -121,16 +121,16 @@ fn push_retained(
     now_ms: u64,
 ) -> bool {
     let mut item = Queued::new(kept.message.clone(), qos, true, ids, None);
-    let (Some(queue), Some(journal)) = (state.durable.as_ref().map(|one| one.queue), plane.journal()) else {
+    let (Some(queue), Some(storage)) = (state.durable.as_ref().map(|one| one.queue), plane.storage()) else {
         return state.active.queue.push(now_ms, item).map(|_| number_last(state, now_ms)).is_ok();
     };
-    if let Err(why) = journal.admits() {
+    if let Err(why) = storage.admits() {
         plane.drops.add(primer::drops::reason_of(why), 1);
         return true; // counted
     }
     let ticket = Arc::new(Ticket::new());
     ticket.add();
-    item.at = Whereabouts::With(Arc::clone(&ticket));
+    item.at = Location::With(Arc::clone(&ticket));
     let mut note = Vec::new();
     schema::note(&mut note, qos, true, item.ids.as_slice(), None);
     if state.active.queue.push(now_ms, item).is_err() {
@@ -143,12 +143,12 @@ fn push_retained(
     let message = &kept.message;
     let head = schema::content_head(message.topic(), message.properties());
     let content = [&head[..], message.topic().as_bytes(), message.properties(), message.payload()];
-    let expires_at = journal.to_steady(message.expires_at_ms());
+    let expires_at = storage.to_steady(message.expires_at_ms());
     draft.message(ticket, &destinations, expires_at.map(SteadyTime::as_ms), &content);
     if qos == QoS::ExactlyOnce {
-        journal.store().submit(draft);
+        storage.store().submit(draft);
     } else {
-        journal.store().note(draft);
+        storage.store().note(draft);
     }
     true
 }

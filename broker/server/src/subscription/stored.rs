@@ -74,13 +74,13 @@ pub(crate) fn set(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: O
         }
     }
     let mut state = session.lock();
-    if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
+    if let (Some(durable), Some(storage)) = (&mut state.durable, hub.plane.storage()) {
         match value {
             Some(value) => durable.put(schema::filter_key(whole), value.into()),
             None => durable.remove(schema::filter_key(whole)),
         }
         durable.sync_soon();
-        durable.note(journal);
+        durable.note(storage);
     }
     state.account(&hub.plane);
 }

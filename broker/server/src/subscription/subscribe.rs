@@ -60,7 +60,7 @@ struct Wanted<'a> {
     is_routed: bool,
     /// Part of the messages that the client may read.
     reading: Reading,
-    /// Place of a `$browse` filter among those of its party.
+    /// Place of a `$browse` filter among those of its tenant.
     browse: Option<BrowseTurn>,
 }
 
@@ -199,18 +199,18 @@ pub(crate) fn subscribe(
     hub.stats.counters.totals.packets_sent.add(1);
     let mut held = Vec::new();
     // A refusal must not wait for the last commit, which has failed.
-    let journal = hub.plane.journal().filter(|journal| stored.len() > 0 || journal.takes_writes().is_ok());
-    let is_held = state.durable.is_some() && journal.is_some() || confirmation.is_some();
+    let storage = hub.plane.storage().filter(|storage| stored.len() > 0 || storage.takes_writes().is_ok());
+    let is_held = state.durable.is_some() && storage.is_some() || confirmation.is_some();
     let Active { machine, outbox, .. } = &mut *state.active;
     let out = if is_held { &mut held } else { outbox };
     if !machine.answer_subscribe(packet.packet_id, &codes, why, out) {
         state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
     }
     let mut commit = None;
-    if let (Some(durable), Some(journal)) = (&mut state.durable, journal) {
+    if let (Some(durable), Some(storage)) = (&mut state.durable, storage) {
         stored.for_each(|(whole, value)| durable.put(schema::filter_key(whole), value));
         let has_new = wanted.iter().any(|one| one.is_new && one.refused.is_none() && !one.is_browse());
-        let group = if has_new { durable.submit_filters(journal) } else { durable.submit(journal) };
+        let group = if has_new { durable.submit_filters(storage) } else { durable.submit(storage) };
         commit = Some(group);
         if confirmation.is_none() {
             durable.hold(group, std::mem::take(&mut held));
@@ -259,12 +259,12 @@ fn begin_browsing(hub: &Hub, session: &Arc<SharedSession>, wanted: &[Wanted<'_>]
 /// Refuses new filters of a persistent session while the disk is full or has failed, because they could be lost in a
 /// restart. At a node that is cut off with a failed disk, every filter counts as new. Existing subscriptions remain.
 fn refuse_new(plane: &Plane, replication: &Replication, session: &SharedSession, wanted: &mut [Wanted<'_>]) {
-    let Some(journal) = plane.journal().filter(|journal| journal.takes_writes().is_err()) else { return };
+    let Some(storage) = plane.storage().filter(|storage| storage.takes_writes().is_err()) else { return };
     // The client may have unsubscribed on the far side. That would win after a restart, unless a disk has this request.
-    let is_unrecorded = journal.is_read_only() && is_in_cut(plane) && replication.view().others().next().is_none();
+    let is_unrecorded = storage.is_read_only() && is_in_cut(plane) && replication.view().others().next().is_none();
     let state = session.lock();
     if let Some(durable) = &state.durable {
-        let are_filters_safe = !is_unrecorded && !durable.has_unsaved_filters(journal);
+        let are_filters_safe = !is_unrecorded && !durable.has_unsaved_filters(storage);
         let is_stored = |whole: &str| are_filters_safe && state.subscriptions.filters().contains(whole);
         let is_new = |one: &&mut Wanted<'_>| !one.is_browse() && !is_stored(one.whole);
         let refuse = |one: &mut Wanted<'_>| one.refused = one.refused.or(Some(ReasonCode::QUOTA_EXCEEDED));
@@ -295,10 +295,10 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
     if !machine.answer_unsubscribe(packet.packet_id, &codes, out) {
         state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
     }
-    if let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) {
+    if let (Some(durable), Some(storage)) = (&mut state.durable, hub.plane.storage()) {
         packet.filters.iter().for_each(|(whole, _)| durable.remove(schema::filter_key(whole)));
         let has_removed = codes.contains(&ReasonCode::SUCCESS.0) || is_in_cut(&hub.plane);
-        let group = if has_removed { durable.submit_filters(journal) } else { durable.submit(journal) };
+        let group = if has_removed { durable.submit_filters(storage) } else { durable.submit(storage) };
         durable.hold(group, held);
     }
 }
@@ -306,11 +306,11 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
 /// Refuses an UNSUBSCRIBE of a persistent session while the disk takes no writes, because a restart would bring the
 /// subscriptions back. Before MQTT 5.0, an UNSUBACK cannot say that, and the connection ends. Returns true if refused.
 fn refuse_removal(plane: &Plane, stats: &Stats, state: &mut SessionState, packet: &Unsubscribe<'_>) -> bool {
-    let journal = plane.journal().filter(|journal| journal.is_read_only());
-    let Some((journal, durable)) = journal.zip(state.durable.as_ref()) else { return false };
+    let storage = plane.storage().filter(|storage| storage.is_read_only());
+    let Some((storage, durable)) = storage.zip(state.durable.as_ref()) else { return false };
     let removes_any =
         packet.filters.iter().any(|(whole, _)| state.subscriptions.filters().contains(whole)) || is_in_cut(plane);
-    if !removes_any && !durable.has_unsaved_filters(journal) {
+    if !removes_any && !durable.has_unsaved_filters(storage) {
         return false;
     }
     let codes = vec![ReasonCode::UNSPECIFIED_ERROR.0; packet.filters.iter().count()];
@@ -430,7 +430,7 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut
         let state = session.lock();
         (
             SUBSCRIPTIONS_MAX.saturating_sub(state.subscriptions.filters().len()),
-            state.memory.membership().room(&hub.plane.budget),
+            state.memory.account().room(&hub.plane.budget),
         )
     };
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
@@ -456,7 +456,7 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
         let Some(mut answer) = (if one.is_routed { answers.next() } else { Some(Ok(true)) }) else { break };
         if one.is_browse() {
-            one.browse = state.memory.membership().browse();
+            one.browse = state.memory.account().browse();
             if one.browse.is_none() {
                 let why = "this user browses too many queues at once".to_owned();
                 one.refuse(hub, &session.client_id, Unserved(ReasonCode::QUOTA_EXCEEDED, why));

@@ -16,8 +16,8 @@ pub(crate) fn values(snapshot: &Snapshot) -> Vec<(String, String)> {
     ];
     for info in infos.iter().take(QUEUES_SHOWN_MAX) {
         let counts = &info.counts;
-        let consumers: usize = info.groups.iter().map(|group| group.figures.consumers).sum();
-        let figures = [
+        let consumers: usize = info.groups.iter().map(|group| group.stats.consumers).sum();
+        let stats = [
             ("messages", info.messages as u64),
             ("bytes", info.bytes),
             ("consumers", consumers as u64),
@@ -34,7 +34,7 @@ pub(crate) fn values(snapshot: &Snapshot) -> Vec<(String, String)> {
             ("drops/damaged", counts.lost),
         ];
         let topic = |name| format!("broker/queues/{}/{name}", info.name);
-        values.extend(figures.into_iter().map(|(name, value)| (topic(name), value.to_string())));
+        values.extend(stats.into_iter().map(|(name, value)| (topic(name), value.to_string())));
     }
     for (client_id, reason, messages) in &snapshot.session_drops {
         values.push((format!("broker/sessions/{client_id}/drops/{}", reason.name()), messages.to_string()));

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use primer::{drops::Reason, info::QueueInfo, internal::journal::Figures};
+use primer::{drops::Reason, info::QueueInfo, internal::storage::StoreStats};
 
 use super::store;
 use crate::{
@@ -59,7 +59,7 @@ pub struct Snapshot {
     /// Queues, in the order of their names.
     pub queues: Vec<QueueInfo>,
     /// Figures of the store; `None` for a broker in memory.
-    pub store: Option<Figures>,
+    pub store: Option<StoreStats>,
     /// Description of the store's problems; `None` if there are none.
     pub alarm: Option<String>,
     /// Counters of the replication of sessions, by name; empty without a cluster.
@@ -149,7 +149,7 @@ impl Snapshot {
             drops: Reason::ALL.iter().map(|reason| (*reason, hub.plane.drops.get(*reason))).collect(),
             session_drops: Vec::new(),
             queues: Vec::new(),
-            store: hub.plane.journal().map(|journal| journal.store().figures()),
+            store: hub.plane.storage().map(|storage| storage.store().stats()),
             alarm: store::alarm(hub),
             cluster: walked.cluster.clone(),
             received_by_qos: c.publishes_received.each(),

@@ -2,7 +2,7 @@
 
 use primer::{
     drops::Reason,
-    internal::journal::{Cause, Figures, Wear},
+    internal::storage::{Cause, StoreStats, Wear},
 };
 use primer_core::commit::Refused;
 
@@ -18,50 +18,50 @@ const LOSSES_NAMED_MAX: usize = 5;
 
 /// Returns the values by topic below `$SYS/`; none for a broker in memory.
 pub(crate) fn values(settings: &Settings, diagnostics: &Diagnostics, snapshot: &Snapshot) -> Vec<(String, String)> {
-    let Some(figures) = snapshot.store else { return Vec::new() };
-    let Figures { written_bytes, payload_bytes, commits, messages, .. } = figures;
+    let Some(stats) = snapshot.store else { return Vec::new() };
+    let StoreStats { written_bytes, payload_bytes, commits, messages, .. } = stats;
     let drops = |reason| snapshot.dropped_for(reason).to_string();
     let values = [
         ("bytes/written", written_bytes.to_string()),
-        ("bytes/written_today", figures.written_today_bytes.to_string()),
+        ("bytes/written_today", stats.written_today_bytes.to_string()),
         ("bytes/payload", payload_bytes.to_string()),
-        ("bytes/read", figures.read_bytes.to_string()),
-        ("bytes/cleaned", figures.cleaned_bytes.to_string()),
+        ("bytes/read", stats.read_bytes.to_string()),
+        ("bytes/cleaned", stats.cleaned_bytes.to_string()),
         ("write_ratio", ratio(written_bytes, payload_bytes)),
         ("write_budget/daily", daily_budget(settings).to_string()),
-        ("write_budget/exceeded", u8::from(is_over_budget(settings, &figures)).to_string()),
-        ("write_budget/gathering", u8::from(figures.wear >= Wear::Gathering).to_string()),
+        ("write_budget/exceeded", u8::from(is_over_budget(settings, &stats)).to_string()),
+        ("write_budget/gathering", u8::from(stats.wear >= Wear::Gathering).to_string()),
         ("commits", commits.to_string()),
-        ("commits/failed", figures.failed_commits.to_string()),
-        ("commits/latency_p50_us", figures.commit_p50_us.to_string()),
-        ("commits/latency_p99_us", figures.commit_p99_us.to_string()),
+        ("commits/failed", stats.failed_commits.to_string()),
+        ("commits/latency_p50_us", stats.commit_p50_us.to_string()),
+        ("commits/latency_p99_us", stats.commit_p99_us.to_string()),
         ("commits/group_size", ratio(messages, commits)),
-        ("syncs", figures.syncs.to_string()),
-        ("messages/written", figures.messages.to_string()),
-        ("trimmed/acknowledged", figures.skipped.to_string()),
+        ("syncs", stats.syncs.to_string()),
+        ("messages/written", stats.messages.to_string()),
+        ("trimmed/acknowledged", stats.skipped.to_string()),
         ("trimmed/expired", drops(Reason::Expired)),
         ("trimmed/overflow", drops(Reason::QueueOverflow)),
         ("trimmed/evicted", drops(Reason::Evicted)),
-        ("damaged", figures.damaged.to_string()),
-        ("live/messages", figures.live_records.to_string()),
-        ("live/bytes", figures.live_bytes.to_string()),
-        ("files/count", figures.segments.to_string()),
-        ("files/bytes", figures.file_bytes.to_string()),
-        ("budget/bytes", figures.budget_bytes.to_string()),
+        ("damaged", stats.damaged.to_string()),
+        ("live/messages", stats.live_records.to_string()),
+        ("live/bytes", stats.live_bytes.to_string()),
+        ("files/count", stats.segments.to_string()),
+        ("files/bytes", stats.file_bytes.to_string()),
+        ("budget/bytes", stats.budget_bytes.to_string()),
         ("incarnation", diagnostics.report().map_or(0, |report| report.incarnation).to_string()),
         ("alarm", snapshot.alarm.clone().unwrap_or_else(|| "none".to_owned())),
     ];
     let values = values.into_iter().map(|(name, value)| (format!("broker/store/{name}"), value));
     let of_cause = |(cause, bytes): (Cause, u64)| (format!("broker/store/causes/{}", cause.name()), bytes.to_string());
-    values.chain(Cause::ALL.into_iter().zip(figures.written_by_cause).map(of_cause)).collect()
+    values.chain(Cause::ALL.into_iter().zip(stats.written_by_cause).map(of_cause)).collect()
 }
 
 /// Returns a description of the store's problems; `None` if there are none.
 pub(crate) fn alarm(hub: &Hub) -> Option<String> {
-    let journal = hub.plane.journal()?;
+    let storage = hub.plane.storage()?;
     let mut alarms = Vec::new();
-    if let Err(refusal) = journal.admits() {
-        alarms.push(format!("messages are refused: {refusal}{}", figures_of(&hub.settings, refusal)));
+    if let Err(refusal) = storage.admits() {
+        alarms.push(format!("messages are refused: {refusal}{}", stats_of(&hub.settings, refusal)));
     }
     let report = hub.diagnostics.report();
     for file in report.iter().flat_map(|report| &report.set_aside) {
@@ -79,8 +79,8 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
     for file in report.iter().flat_map(|report| &report.missing) {
         alarms.push(format!("{file} is missing; what was in it is lost"));
     }
-    let figures = journal.store().figures();
-    let is_damaged = figures.damaged_files + figures.damaged + report.map_or(0, |report| report.damaged) > 0;
+    let stats = storage.store().stats();
+    let is_damaged = stats.damaged_files + stats.damaged + report.map_or(0, |report| report.damaged) > 0;
     if is_damaged {
         alarms.push("the disk has damaged files of the store, whose intact records are saved: replace it".to_owned());
     }
@@ -89,9 +89,9 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
     }
     // No growing figure in the further texts: the log gets a line for each alarm that differs from the last alarm.
     let budget = primer_core::quantity::size_text(daily_budget(&hub.settings));
-    if is_over_budget(&hub.settings, &figures) {
+    if is_over_budget(&hub.settings, &stats) {
         alarms.push(format!("more was written today than the daily write budget of {budget}"));
-    } else if figures.wear == Wear::Excessive {
+    } else if stats.wear == Wear::Excessive {
         alarms.push(format!(
             "the store writes faster than the daily write budget of {budget} allows: the dashboard's page Store \
              shows the causes; on a disk that lasts longer than a flash card, raise storage.daily_write_budget"
@@ -118,7 +118,7 @@ fn losses(plane: &Plane) -> Option<String> {
 }
 
 /// Returns the place of the store, and a remedy.
-fn figures_of(settings: &Settings, refusal: Refused) -> String {
+fn stats_of(settings: &Settings, refusal: Refused) -> String {
     let Some(data) = &settings.options().data else { return String::new() };
     let directory = data.directory.display();
     match refusal {
@@ -137,9 +137,9 @@ pub(crate) fn daily_budget(settings: &Settings) -> u64 {
     settings.options().data.as_ref().map_or(0, |data| data.store.daily_write_budget_bytes)
 }
 
-fn is_over_budget(settings: &Settings, figures: &Figures) -> bool {
+fn is_over_budget(settings: &Settings, stats: &StoreStats) -> bool {
     let budget = daily_budget(settings);
-    budget > 0 && figures.written_today_bytes > budget
+    budget > 0 && stats.written_today_bytes > budget
 }
 
 fn ratio(of: u64, to: u64) -> String {

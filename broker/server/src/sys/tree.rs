@@ -141,7 +141,7 @@ impl Sys {
 
 fn totals(s: &Snapshot) -> Vec<(String, String)> {
     let disconnected = s.sessions - s.connected;
-    let figures = [
+    let stats = [
         ("clients/total", s.sessions),
         ("clients/connected", s.connected),
         ("clients/active", s.connected),
@@ -174,10 +174,10 @@ fn totals(s: &Snapshot) -> Vec<(String, String)> {
         ("version", format!("primer version {}", env!("CARGO_PKG_VERSION"))),
         ("uptime", format!("{} seconds", s.uptime.as_secs())),
     ];
-    let figures = figures.into_iter().map(|(name, figure)| (name, figure.to_string()));
+    let stats = stats.into_iter().map(|(name, figure)| (name, figure.to_string()));
     let drops = s.drops.iter().map(|(reason, count)| (format!("broker/drops/{}", reason.name()), count.to_string()));
     let totals = s.totals.each().map(|(name, _, count)| (format!("broker/totals/{name}"), count.to_string()));
-    let of_mosquitto = texts.into_iter().chain(figures).map(|(name, value)| (format!("broker/{name}"), value));
+    let of_mosquitto = texts.into_iter().chain(stats).map(|(name, value)| (format!("broker/{name}"), value));
     of_mosquitto.chain(totals).chain(drops).collect()
 }
 

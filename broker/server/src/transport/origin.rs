@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
     ClientName, Tls, TlsError, proxy,
-    silent_peers::Heard,
+    silent_peers::ActivityFlag,
     tls::{ALPN_HTTP, ALPN_MQTT},
     websocket,
 };
@@ -90,13 +90,13 @@ impl Listener {
     pub(crate) fn keeps(&self, client: &Identity) -> bool {
         let present = self.lineage.present.lock();
         let Some(present) = present.as_ref() else { return false };
-        let has_standing = if client.is_operator {
+        let has_verification = if client.is_operator {
             present.trusts_operators
         } else {
             let is_as_open = [Some(true), self.options.allow_anonymous].contains(&present.allow_anonymous);
             is_as_open || client.proven().is_some()
         };
-        has_standing && present.passes_clients_of(&self.options)
+        has_verification && present.passes_clients_of(&self.options)
     }
 
     /// Returns true if the listener has got or lost access settings of its own since it admitted a client.
@@ -224,7 +224,7 @@ impl Origin {
     pub(crate) async fn pass<S: Stream + 'static>(
         mut self,
         stream: S,
-        heard: &Heard,
+        heard: &ActivityFlag,
     ) -> Result<(Box<dyn Stream>, Self), String> {
         let mut stream: Box<dyn Stream> = Box::new(stream);
         let options = &self.listener.options;

@@ -18,7 +18,7 @@ const REST_BYTES_MAX: u16 = 4096;
 
 /// Contents of a header.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct ProxyHeader {
     /// Address of the client; `None` if the proxy connects for itself, or does not know the address.
     pub(crate) source: Option<SocketAddr>,
     /// Common name of a client certificate that the proxy has verified.
@@ -37,7 +37,7 @@ pub(crate) enum ProxyError {
 }
 
 /// Reads the header. The caller limits the time.
-pub(crate) async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Told, ProxyError> {
+pub(crate) async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> Result<ProxyHeader, ProxyError> {
     // Every header has at least the length of the signature.
     let mut header = vec![0; v2::PROTOCOL_PREFIX.len()];
     stream.read_exact(&mut header).await?;
@@ -67,14 +67,14 @@ pub(crate) async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Told, P
         v1::Addresses::Tcp6(both) => Some(canonical(both.source_address, both.source_port)),
         v1::Addresses::Unknown => None,
     };
-    Ok(Told { source, common_name: None })
+    Ok(ProxyHeader { source, common_name: None })
 }
 
-fn version_2(bytes: &[u8]) -> Result<Told, ProxyError> {
+fn version_2(bytes: &[u8]) -> Result<ProxyHeader, ProxyError> {
     let header = v2::Header::try_from(bytes).map_err(damaged)?;
     let source = match (header.command, header.addresses) {
         // A health check by the proxy itself.
-        (v2::Command::Local, _) | (_, v2::Addresses::Unspecified) => return Ok(Told::default()),
+        (v2::Command::Local, _) | (_, v2::Addresses::Unspecified) => return Ok(ProxyHeader::default()),
         _ if header.protocol != v2::Protocol::Stream => return Err(damaged("its protocol is no byte stream")),
         (_, v2::Addresses::IPv4(both)) => Some(canonical(both.source_address, both.source_port)),
         (_, v2::Addresses::IPv6(both)) => Some(canonical(both.source_address, both.source_port)),
@@ -82,7 +82,7 @@ fn version_2(bytes: &[u8]) -> Result<Told, ProxyError> {
     };
     let fields = header.tlvs().collect::<Result<Vec<_>, _>>().map_err(damaged)?;
     let ssl = fields.iter().find(|field| field.kind == v2::Type::SSL as u8);
-    Ok(Told { source, common_name: ssl.and_then(|ssl| common_name(&ssl.value)) })
+    Ok(ProxyHeader { source, common_name: ssl.and_then(|ssl| common_name(&ssl.value)) })
 }
 
 fn damaged(why: impl Display) -> ProxyError {
@@ -113,14 +113,14 @@ fn common_name(ssl: &[u8]) -> Option<String> {
 mod tests {
     use super::*;
 
-    async fn read_all(bytes: &[u8]) -> (Result<Told, String>, Vec<u8>) {
+    async fn read_all(bytes: &[u8]) -> (Result<ProxyHeader, String>, Vec<u8>) {
         let mut stream = bytes;
-        let told = read(&mut stream).await.map_err(|error| error.to_string());
-        (told, stream.to_vec())
+        let header = read(&mut stream).await.map_err(|error| error.to_string());
+        (header, stream.to_vec())
     }
 
-    fn from(address: &str) -> Told {
-        Told { source: Some(address.parse().unwrap()), common_name: None }
+    fn from(address: &str) -> ProxyHeader {
+        ProxyHeader { source: Some(address.parse().unwrap()), common_name: None }
     }
 
     fn version2(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
@@ -133,22 +133,22 @@ mod tests {
 
     #[tokio::test]
     async fn version_1_is_read_to_its_end_and_no_further() {
-        for (line, told) in [
+        for (line, header) in [
             ("PROXY TCP4 192.0.2.7 192.0.2.1 4711 1883\r\n", from("192.0.2.7:4711")),
             ("PROXY TCP6 2001:db8::7 2001:db8::1 4711 1883\r\n", from("[2001:db8::7]:4711")),
             ("PROXY TCP6 ::ffff:192.0.2.7 ::1 4711 1883\r\n", from("192.0.2.7:4711")),
-            ("PROXY UNKNOWN\r\n", Told::default()),
-            ("PROXY UNKNOWN ffff::1 ffff::2 1 2\r\n", Told::default()),
+            ("PROXY UNKNOWN\r\n", ProxyHeader::default()),
+            ("PROXY UNKNOWN ffff::1 ffff::2 1 2\r\n", ProxyHeader::default()),
         ] {
             let bytes = [line.as_bytes(), b"\x10rest"].concat();
-            assert_eq!(read_all(&bytes).await, (Ok(told), b"\x10rest".to_vec()), "{line}");
+            assert_eq!(read_all(&bytes).await, (Ok(header), b"\x10rest".to_vec()), "{line}");
         }
     }
 
     #[tokio::test]
     async fn what_is_no_header_is_told_from_a_damaged_one() {
-        let (told, _) = read_all(b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test").await;
-        assert!(told.unwrap_err().contains("send-proxy-v2"));
+        let (header, _) = read_all(b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test").await;
+        assert!(header.unwrap_err().contains("send-proxy-v2"));
         let endless = [b"PROXY TCP4 ".as_slice(), &[b'1'; 200]].concat();
         for bytes in [
             b"PROXY TCP4 192.0.2.7 192.0.2.1 4711\r\n".as_slice(),
@@ -168,13 +168,13 @@ mod tests {
             &version2(0x21, 0x11, &[&[0; 12][..], &[4, 0xff, 0xff]].concat()),
             &version2(0x21, 0x11, &[0; 5000]),
         ] {
-            let (told, _) = read_all(bytes).await;
-            assert!(told.as_ref().is_err_and(|error| error.contains("damaged")), "{bytes:?}: {told:?}");
+            let (header, _) = read_all(bytes).await;
+            assert!(header.as_ref().is_err_and(|error| error.contains("damaged")), "{bytes:?}: {header:?}");
         }
         for len in 0..28 {
             let whole = version2(0x21, 0x11, &[0; 12]);
-            let (told, _) = read_all(whole.get(..len).unwrap()).await;
-            assert!(told.unwrap_err().contains("lost"), "{len} bytes");
+            let (header, _) = read_all(whole.get(..len).unwrap()).await;
+            assert!(header.unwrap_err().contains("lost"), "{len} bytes");
         }
     }
 
@@ -184,16 +184,16 @@ mod tests {
         let mut v6 = [0_u8; 36];
         v6[..16].copy_from_slice(&"2001:db8::7".parse::<std::net::Ipv6Addr>().unwrap().octets());
         v6[32..].copy_from_slice(&[0x12, 0x67, 0x07, 0x5b]);
-        for (bytes, told) in [
+        for (bytes, header) in [
             (version2(0x21, 0x11, &v4), from("192.0.2.7:4711")),
             (version2(0x21, 0x21, &v6), from("[2001:db8::7]:4711")),
-            (version2(0x20, 0x00, &[]), Told::default()),
-            (version2(0x20, 0x11, &v4), Told::default()),
-            (version2(0x21, 0x00, &[1, 2, 3]), Told::default()),
-            (version2(0x21, 0x31, &[0; 216]), Told::default()),
+            (version2(0x20, 0x00, &[]), ProxyHeader::default()),
+            (version2(0x20, 0x11, &v4), ProxyHeader::default()),
+            (version2(0x21, 0x00, &[1, 2, 3]), ProxyHeader::default()),
+            (version2(0x21, 0x31, &[0; 216]), ProxyHeader::default()),
         ] {
             let bytes = [bytes.as_slice(), b"\x10rest"].concat();
-            assert_eq!(read_all(&bytes).await, (Ok(told), b"\x10rest".to_vec()));
+            assert_eq!(read_all(&bytes).await, (Ok(header), b"\x10rest".to_vec()));
         }
         let named = |given: u8, unverified: u8| {
             let name = [&[0x22, 0, 4][..], b"van7"].concat();
@@ -204,8 +204,8 @@ mod tests {
         for (given, unverified, name) in
             [(0x07, 0, Some("van7")), (0x05, 0, Some("van7")), (0x01, 0, None), (7, 1, None)]
         {
-            let told = read_all(&named(given, unverified)).await.0.unwrap();
-            assert_eq!(told.common_name.as_deref(), name, "{given} {unverified}");
+            let header = read_all(&named(given, unverified)).await.0.unwrap();
+            assert_eq!(header.common_name.as_deref(), name, "{given} {unverified}");
         }
     }
 }

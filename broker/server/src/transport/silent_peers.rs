@@ -14,9 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// True once the peer has sent a byte. Clones share the value.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Heard(Arc<AtomicBool>);
+pub(crate) struct ActivityFlag(Arc<AtomicBool>);
 
-impl Heard {
+impl ActivityFlag {
     pub(crate) fn has(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -33,18 +33,18 @@ impl Heard {
 
 /// Stream that records when data arrives.
 #[derive(Debug)]
-pub(crate) struct Listened<S> {
+pub(crate) struct ActivityStream<S> {
     stream: S,
-    heard: Heard,
+    heard: ActivityFlag,
 }
 
-impl<S> Listened<S> {
-    pub(crate) const fn new(stream: S, heard: Heard) -> Self {
+impl<S> ActivityStream<S> {
+    pub(crate) const fn new(stream: S, heard: ActivityFlag) -> Self {
         Self { stream, heard }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Listened<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ActivityStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(cx, buffer);
@@ -55,7 +55,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Listened<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Listened<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ActivityStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

@@ -10,7 +10,7 @@ use crate::{
     replication::rows::Rows,
     session::{
         SessionState, SharedSession,
-        disconnect_reason::Farewell,
+        disconnect_reason::WillAction,
         hub::Hub,
         will::{Due, Will},
     },
@@ -23,12 +23,12 @@ pub(crate) fn take_or_schedule(
     timers: &Timers,
     state: &mut SessionState,
     client_id: &Arc<str>,
-    farewell: Farewell,
+    will_action: WillAction,
     now_ms: u64,
 ) -> Option<Box<Will>> {
     let expiry_s = state.lifetime.expiry_s();
     let mut due = None;
-    if farewell == Farewell::Clean {
+    if will_action == WillAction::Clean {
         state.will.set(None);
     } else if state.will.get().is_some_and(|will| will.delay_s == 0 || expiry_s == 0) {
         due = state.will.take();

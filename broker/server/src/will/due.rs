@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::{cluster::session::claim, journal::Move};
+use primer::internal::{cluster::session::claim, storage::Move};
 
 use super::in_cluster;
 use crate::{

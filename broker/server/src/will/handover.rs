@@ -32,7 +32,7 @@ pub(crate) const TAKE_WILL: &str = "$cluster/will";
 /// Sends the waiting wills to a node with a sound disk, if the local disk takes no writes, or if the node is about to
 /// stop and cannot publish them.
 pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
-    let has_failed = hub.plane.journal().is_some_and(|journal| journal.takes_writes().is_err());
+    let has_failed = hub.plane.storage().is_some_and(|storage| storage.takes_writes().is_err());
     let needs_help = has_failed || hub.replication.is_draining() && !pipeline::may_publish(&hub.plane);
     let Some(cluster) = hub.plane.node.cluster().filter(|_| needs_help) else { return };
     let view = hub.replication.view();

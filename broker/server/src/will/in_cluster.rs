@@ -10,8 +10,8 @@ use primer::internal::{
             wills::{self, KeptWill, Release},
         },
     },
-    frontend::Journal,
-    journal::CommitId,
+    frontend::NodeStorage,
+    storage::CommitId,
 };
 use primer_core::commit::Durable as _;
 
@@ -46,7 +46,7 @@ pub(crate) fn keep(
     confirmations: Vec<Arc<Confirmation>>,
     own_commit: Option<CommitId>,
 ) {
-    let commit = plane.journal().and_then(Journal::sync_unless_never);
+    let commit = plane.storage().and_then(NodeStorage::sync_unless_never);
     let will =
         KeptWill { client_id: Arc::clone(client_id), stamp, awaited: Awaited { confirmations, own_commit, commit } };
     replication.kept_wills.lock().insert(will);
@@ -67,7 +67,7 @@ pub(crate) fn release_confirmed(hub: &Hub) {
     }
     let Some(rows) = Rows::lock(hub) else { return };
     // No other node adopts a session whose row says `connected`, and a hung disk must not hold up a drain.
-    let skips_disk = hub.replication.is_draining() && hub.plane.journal().is_some_and(Journal::is_hung);
+    let skips_disk = hub.replication.is_draining() && hub.plane.storage().is_some_and(NodeStorage::is_hung);
     let confirmed = hub.replication.kept_wills.lock().take_if(|awaited| {
         let has_answers = awaited.confirmations.iter().all(|confirmation| confirmation.is_complete());
         has_answers && (skips_disk || outcome(&hub.plane, awaited.commit).is_some())
@@ -109,8 +109,8 @@ fn postpone(rows: &Rows<'_>, will: &KeptWill<Awaited>) {
 
 /// Returns true if a commit is durable or not needed, and false if it has failed; `None` until the disk has answered.
 fn outcome(plane: &Plane, commit: Option<CommitId>) -> Option<bool> {
-    let Some((journal, commit)) = plane.journal().zip(commit) else { return Some(true) };
-    journal.outcome(commit).map(|result| result.is_ok())
+    let Some((storage, commit)) = plane.storage().zip(commit) else { return Some(true) };
+    storage.outcome(commit).map(|result| result.is_ok())
 }
 
 /// Takes a will out of the row that had the stamp `kept`.
@@ -127,8 +127,8 @@ pub(crate) fn release(rows: &Rows<'_>, client_id: &str, kept: Stamp) {
 fn remove_stored(plane: &Plane, session: &SharedSession) {
     let mut state = session.lock();
     let is_replaced = state.will.is_some() || matches!(state.attachment, Attachment::Reserved);
-    if let Some((durable, journal)) = state.durable.as_mut().zip(plane.journal()).filter(|_| !is_replaced) {
+    if let Some((durable, storage)) = state.durable.as_mut().zip(plane.storage()).filter(|_| !is_replaced) {
         durable.remove(schema::WILL.into());
-        durable.note(journal);
+        durable.note(storage);
     }
 }

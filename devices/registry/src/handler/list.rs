@@ -4,7 +4,7 @@ use std::{cmp::Ordering, ops::Bound, sync::Arc};
 
 use primer::internal::{
     cluster::{Cluster, Peer},
-    frontend::{Call, CommandError, KeyedTable, within},
+    frontend::{CommandContext, CommandError, KeyedTable, within},
 };
 use primer_broker::bans::{self, BanKind};
 use primer_devices::{
@@ -109,7 +109,11 @@ impl<'t> Cursor<'t> {
     }
 }
 
-pub(super) async fn list(service: Arc<Service>, request: ListDevices, call: Call) -> Result<DevicePage, CommandError> {
+pub(super) async fn list(
+    service: Arc<Service>,
+    request: ListDevices,
+    context: CommandContext,
+) -> Result<DevicePage, CommandError> {
     /// Bytes of a row in JSON without its texts.
     const ROW_BYTES: usize = 400;
     let unix_ms = service.host.node().backend().clock().unix_ms();
@@ -132,7 +136,7 @@ pub(super) async fn list(service: Arc<Service>, request: ListDevices, call: Call
             (None, None) => break,
         };
         if request.has(id, rows, unix_ms) {
-            if let Some(last) = devices.last().filter(|_| devices.len() == count || bytes > call.room / 4 * 3) {
+            if let Some(last) = devices.last().filter(|_| devices.len() == count || bytes > context.room / 4 * 3) {
                 return Ok(DevicePage { next: Some(last.id.clone()), devices });
             }
             bytes += ROW_BYTES + 2 * (id.len() + rows.0.map_or(0, <[u8]>::len));

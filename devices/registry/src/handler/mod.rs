@@ -12,7 +12,7 @@ use primer_broker::{
     bans::{self, Ban, BanKind},
     diagnostics::model::{Finding, Severity},
 };
-use primer_core::readable::span;
+use primer_core::humanize::span;
 use primer_devices::twin::{ShadowId, ShadowOperation, ShadowRejection, list_named_shadows};
 use serde_json::Value;
 
@@ -31,7 +31,7 @@ const CENTURY_S: u64 = 100 * 366 * 86_400;
 
 pub(crate) fn router(service: Weak<Service>) -> Router<Arc<Service>> {
     Router::new(move || service.upgrade())
-        .on_call(list::list)
+        .on_with_context(list::list)
         .on(list::counts)
         .on(list::details)
         .on(devices::add)

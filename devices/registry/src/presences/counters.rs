@@ -1,6 +1,6 @@
 //! Counters of the devices, which only this node and this process have.
 
-use primer::internal::journal::PackedMap;
+use primer::internal::storage::PackedMap;
 use primer_broker::devices::Totals;
 use primer_core::row::{Reader, Writer};
 

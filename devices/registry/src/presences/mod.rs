@@ -28,7 +28,7 @@ use primer::{
 use primer_broker::devices::{Departure, DeviceHost, Take, Totals};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
-    shares::{PartyId, Shares},
+    shares::{Shares, TenantId},
     topic,
 };
 use primer_devices::{
@@ -53,13 +53,13 @@ const NODE_LOST: &str = "node_lost";
 
 struct Offline {
     id: String,
-    party: PartyId,
+    tenant: TenantId,
     last_seen_unix_ms: u64,
 }
 
-/// Doubt about a row that says "online".
+/// Suspicion about a row that says "online".
 #[derive(Debug)]
-enum Doubt {
+enum Suspicion {
     /// The connection at `node` ended at `unix_ms`. The device is offline unless it returns.
     Gone { node: u64, unix_ms: u64, reason: Box<str> },
     /// Another node has taken the row of this connection. The row returns unless the connection ends.
@@ -72,8 +72,8 @@ type Foreign = (Box<str>, Option<Presence>, Option<Presence>);
 #[derive(Debug)]
 struct State {
     counters: AllCounters,
-    /// Doubts with the times at which they are decided.
-    doubts: HashMap<Box<str>, (u64, Doubt)>,
+    /// Suspicions with the times at which they are decided.
+    suspicions: HashMap<Box<str>, (u64, Suspicion)>,
     outbox: Outbox,
     /// Identifier of this node, and those of the reachable nodes in ascending order. 0 and none without a cluster.
     node: u64,
@@ -81,7 +81,7 @@ struct State {
     /// Number of rows after the last search for rows to forget.
     rows_kept: usize,
     /// User that had more than its share of the rows in that search.
-    greedy: Option<PartyId>,
+    greedy: Option<TenantId>,
 }
 
 impl State {
@@ -146,9 +146,9 @@ impl Presences {
                 })
             });
         }
-        let (counters, doubts, reachable) = Default::default();
+        let (counters, suspicions, reachable) = Default::default();
         let node = host.node().cluster().map_or(0, |cluster| cluster.node().0);
-        let state = Mutex::new(State { counters, doubts, outbox, node, reachable, rows_kept: 0, greedy: None });
+        let state = Mutex::new(State { counters, suspicions, outbox, node, reachable, rows_kept: 0, greedy: None });
         let host = host.clone();
         let saver = Arc::clone(saver);
         let options = ArcSwap::from_pointee(options.clone());
@@ -191,8 +191,8 @@ impl Presences {
         });
         let link = Link { node: state.node, ..link };
         let unix_ms = self.unix_ms();
-        let known = match state.doubts.remove(id) {
-            Some((_, Doubt::Displaced(own))) => *own,
+        let known = match state.suspicions.remove(id) {
+            Some((_, Suspicion::Displaced(own))) => *own,
             _ => Presence::default(),
         };
         self.change(&mut state, id, |row| Some(row.get_or_insert(known).connect(unix_ms, link)));
@@ -208,10 +208,10 @@ impl Presences {
             counters.is_connected = false;
             counters.add(totals, u64::wrapping_add);
         });
-        state.doubts.remove(id);
+        state.suspicions.remove(id);
         let Some(node) = self.get(id).filter(|row| state.owns(row)).map(|row| row.link.node) else { return };
         if is_interruption {
-            self.doubt(&mut state, id, Doubt::Gone { node, unix_ms, reason: reason.into() });
+            self.suspicion(&mut state, id, Suspicion::Gone { node, unix_ms, reason: reason.into() });
         } else {
             self.go_offline(&mut state, id, node, unix_ms, reason);
         }
@@ -235,7 +235,7 @@ impl Presences {
     pub(crate) fn remove(&self, id: &str) {
         let mut state = self.state.lock();
         state.counters.remove(id);
-        state.doubts.remove(id);
+        state.suspicions.remove(id);
         self.change(&mut state, id, |row| row.take().map(|_| true));
     }
 
@@ -291,7 +291,7 @@ impl Presences {
     /// Records that the node runs, if that can become the time at which a device was last seen.
     pub(crate) fn note_alive(&self) {
         let state = self.state.lock();
-        if state.counters.connected > 0 || !state.doubts.is_empty() {
+        if state.counters.connected > 0 || !state.suspicions.is_empty() {
             state.outbox.note_alive(self.unix_ms());
         }
     }
@@ -308,7 +308,7 @@ impl Presences {
         let events = outbox.pop(node);
         let mut result = (outbox.next, true);
         if let Some(saving) = saving {
-            let draft = &mut step.along().draft;
+            let draft = &mut step.joint().draft;
             result = match saving.add(&outbox.table, [], draft) || !events.is_empty() {
                 true => (outbox.next, saving.add(&self.table, events.iter().map(|(id, _)| &**id), draft)),
                 false => (outbox.durable, false),
@@ -366,18 +366,22 @@ impl Presences {
         let unix_ms = state.outbox.alive_unix_ms();
         self.for_each_online(|id, presence| {
             if state.owns(&presence) {
-                self.doubt(&mut state, id, Doubt::Gone { node: presence.link.node, unix_ms, reason: RESTART.into() });
+                self.suspicion(
+                    &mut state,
+                    id,
+                    Suspicion::Gone { node: presence.link.node, unix_ms, reason: RESTART.into() },
+                );
             }
         });
     }
 
-    fn doubt(&self, state: &mut State, id: &str, doubt: Doubt) {
-        let wait_ms = if matches!(doubt, Doubt::Gone { .. }) {
+    fn suspicion(&self, state: &mut State, id: &str, suspicion: Suspicion) {
+        let wait_ms = if matches!(suspicion, Suspicion::Gone { .. }) {
             self.options.load().grace.as_millis() as u64
         } else {
             DISPLACED_MS
         };
-        state.doubts.insert(id.into(), (self.host.node().backend().clock().now_ms() + wait_ms, doubt));
+        state.suspicions.insert(id.into(), (self.host.node().backend().clock().now_ms() + wait_ms, suspicion));
     }
 
     /// Awaits the return of the devices of nodes that have fallen silent.
@@ -393,15 +397,17 @@ impl Presences {
         let own = cluster.node().0;
         let unix_ms = self.unix_ms();
         let is_back = |node: &u64| *node != own && reachable.contains(node);
-        state.doubts.retain(|_, (_, doubt)| !matches!(doubt, Doubt::Gone { node, .. } if is_back(node)));
+        state
+            .suspicions
+            .retain(|_, (_, suspicion)| !matches!(suspicion, Suspicion::Gone { node, .. } if is_back(node)));
         state.node = own;
         state.reachable = reachable;
         let mut from_before = Vec::new();
         self.for_each_online(|id, Presence { link: Link { node, .. }, .. }| {
             if node == 0 {
                 from_before.extend(state.is_connected(id).then(|| id.to_owned()));
-            } else if !state.reachable.contains(&node) && !state.doubts.contains_key(id) {
-                self.doubt(state, id, Doubt::Gone { node, unix_ms, reason: NODE_LOST.into() });
+            } else if !state.reachable.contains(&node) && !state.suspicions.contains_key(id) {
+                self.suspicion(state, id, Suspicion::Gone { node, unix_ms, reason: NODE_LOST.into() });
             }
         });
         for id in from_before {
@@ -419,7 +425,7 @@ impl Presences {
                 None if after.as_ref().is_some_and(|after| !after.is_online) => self.take_back(&mut state, &id),
                 None => {}
             }
-            if state.is_connected(&id) || state.doubts.contains_key(&id) {
+            if state.is_connected(&id) || state.suspicions.contains_key(&id) {
                 continue;
             }
             // A row of this node comes back after the loss of a disk. Any node can pass on the row of a lost node.
@@ -429,7 +435,11 @@ impl Presences {
                 _ => None,
             };
             if let Some((node, reason)) = reason {
-                self.doubt(&mut state, &id, Doubt::Gone { node, unix_ms: self.unix_ms(), reason: reason.into() });
+                self.suspicion(
+                    &mut state,
+                    &id,
+                    Suspicion::Gone { node, unix_ms: self.unix_ms(), reason: reason.into() },
+                );
             } else if after.is_none() {
                 state.counters.remove(&id);
             }
@@ -455,7 +465,7 @@ impl Presences {
             state.set_disconnected(id); // any node can get the death certificate, or the next birth
             return;
         }
-        self.doubt(state, id, Doubt::Displaced(Box::new(own)));
+        self.suspicion(state, id, Suspicion::Displaced(Box::new(own)));
         if row.is_some_and(|row| !row.is_online) {
             self.take_back(state, id);
         }
@@ -463,28 +473,28 @@ impl Presences {
 
     /// Makes a row say that the device is online at this node, if its displaced connection is still there.
     fn take_back(&self, state: &mut State, id: &str) {
-        let Some((_, Doubt::Displaced(own))) = state.doubts.get(id) else { return };
+        let Some((_, Suspicion::Displaced(own))) = state.suspicions.get(id) else { return };
         let own = own.clone();
         let unix_ms = self.unix_ms();
-        state.doubts.remove(id);
+        state.suspicions.remove(id);
         if state.is_connected(id) {
             let link = Link { node: state.node, ..own.link.clone() };
             self.change(state, id, |row| Some(row.is_none() | row.get_or_insert(*own).connect(unix_ms, link)));
         }
     }
 
-    /// Decides doubts whose time has come, as many as a few commits take. Returns false if more are due.
-    pub(crate) fn decide_doubts(&self) -> bool {
-        const DOUBTS_MAX: usize = 4 * EVENTS_PER_COMMIT_MAX;
+    /// Decides suspicions whose time has come, as many as a few commits take. Returns false if more are due.
+    pub(crate) fn decide_suspicions(&self) -> bool {
+        const SUSPICIONS_MAX: usize = 4 * EVENTS_PER_COMMIT_MAX;
         let membership = self.host.node().cluster().map(Cluster::membership).unwrap_or_default();
         let mut state = self.state.lock();
         let now_ms = self.host.node().backend().clock().now_ms();
-        let due = state.doubts.iter().filter(|(_, (at_ms, _))| *at_ms <= now_ms).map(|(id, _)| id.clone());
-        let mut due: Vec<Box<str>> = due.take(DOUBTS_MAX).collect();
+        let due = state.suspicions.iter().filter(|(_, (at_ms, _))| *at_ms <= now_ms).map(|(id, _)| id.clone());
+        let mut due: Vec<Box<str>> = due.take(SUSPICIONS_MAX).collect();
         due.sort_unstable(); // the order of the table is random, and a seed would not replay
         for id in &due {
             self.take_back(&mut state, id);
-            let Some((_, Doubt::Gone { node, unix_ms, reason })) = state.doubts.remove(id) else { continue };
+            let Some((_, Suspicion::Gone { node, unix_ms, reason })) = state.suspicions.remove(id) else { continue };
             // The owner decides, and for a lost owner the lowest living broker, so that nodes with equal views write
             // one event. In a partition that node can be wrong. The owner then takes the row back when it hears of the
             // change.
@@ -492,13 +502,13 @@ impl Presences {
             if node == 0 || node == state.node || deputy == Some(state.node) {
                 self.go_offline(&mut state, id, node, unix_ms, &reason);
             } else if self.get(id).is_some_and(|row| row.is_online && row.link.node == node) {
-                self.doubt(&mut state, id, Doubt::Gone { node, unix_ms, reason }); // in case the first node dies too
+                self.suspicion(&mut state, id, Suspicion::Gone { node, unix_ms, reason }); // in case the first node dies too
             }
         }
-        if state.doubts.is_empty() {
-            state.doubts.shrink_to_fit();
+        if state.suspicions.is_empty() {
+            state.suspicions.shrink_to_fit();
         }
-        due.len() < DOUBTS_MAX
+        due.len() < SUSPICIONS_MAX
     }
 
     /// Returns true if the rows have their share of the memory or the disk.
@@ -509,7 +519,7 @@ impl Presences {
     /// Returns true if a client may add a row that no connection stands for. While one user has most of the rows, a
     /// full table still takes those of the others.
     pub(crate) fn has_room_for(&self, link: &Link) -> bool {
-        !self.is_full() || self.state.lock().greedy.is_some_and(|greedy| greedy != party_of(link))
+        !self.is_full() || self.state.lock().greedy.is_some_and(|greedy| greedy != tenant_of(link))
     }
 
     /// Forgets the unregistered devices that have been offline for the longest time, if there are too many.
@@ -544,17 +554,17 @@ impl Presences {
         let mut of_table = Shares::new();
         self.table.for_each(|id, row| {
             let Presence { link, is_online, last_seen_unix_ms, .. } = Presence::decode(row).unwrap_or_default();
-            let party = party_of(&link);
-            of_table.add(party, 1);
-            offline.extend((!is_online).then(|| Offline { id: id.to_owned(), party, last_seen_unix_ms }));
+            let tenant = tenant_of(&link);
+            of_table.add(tenant, 1);
+            offline.extend((!is_online).then(|| Offline { id: id.to_owned(), tenant, last_seen_unix_ms }));
         });
-        let greedy_in_table = of_table.greedy(self.table.len() as u64).map(|(party, _)| party);
+        let greedy_in_table = of_table.greedy(self.table.len() as u64).map(|(tenant, _)| tenant);
         self.state.lock().greedy = greedy_in_table;
         offline.retain(|one| registry.get(&one.id).is_none());
         let mut of_offline = Shares::new();
-        offline.iter().for_each(|one| of_offline.add(one.party, 1));
-        let greedy = of_offline.greedy(offline.len() as u64).map(|(party, _)| party);
-        offline.sort_by_cached_key(|one| (Some(one.party) != greedy, one.last_seen_unix_ms, one.id.clone()));
+        offline.iter().for_each(|one| of_offline.add(one.tenant, 1));
+        let greedy = of_offline.greedy(offline.len() as u64).map(|(tenant, _)| tenant);
+        offline.sort_by_cached_key(|one| (Some(one.tenant) != greedy, one.last_seen_unix_ms, one.id.clone()));
         offline.into_iter().map(|one| one.id).collect()
     }
 
@@ -578,6 +588,6 @@ pub(crate) fn message(topic: &str, payload: &[u8]) -> Message {
     Message::new(&Parts { topic, properties: &[], payload, expires_at_ms: NEVER_MS })
 }
 
-fn party_of(link: &Link) -> PartyId {
-    PartyId::of_user(link.user.as_deref())
+fn tenant_of(link: &Link) -> TenantId {
+    TenantId::of_user(link.user.as_deref())
 }

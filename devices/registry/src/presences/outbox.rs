@@ -74,7 +74,7 @@ impl Outbox {
     pub(super) fn pop(&mut self, node: &Node) -> Vec<Event> {
         /// Bytes of a draft for each published event, of which eight stored events take half.
         const EVENT_BYTES: usize = 3_000;
-        let room = node.backend().journal().map_or(usize::MAX, |journal| journal.store().draft_bytes_max());
+        let room = node.backend().storage().map_or(usize::MAX, |storage| storage.store().draft_bytes_max());
         let count = (room / EVENT_BYTES).clamp(1, EVENTS_PER_COMMIT_MAX) as u64;
         let end = if self.next - self.durable > 8 * count { self.first } else { self.durable.min(self.first + count) };
         let take = |number| {

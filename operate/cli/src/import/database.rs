@@ -3,7 +3,7 @@
 use std::{io::Cursor, path::Path, process::ExitCode, time::SystemTime};
 
 use anyhow::Context;
-use primer_broker::journal;
+use primer_broker::storage;
 use primer_dump::{Converted, Restore, Source};
 
 use crate::data_dir::{budget_bytes, leave_to_owner};
@@ -15,7 +15,7 @@ pub(super) fn run(file: &Path, directory: &Path, merge: bool) -> anyhow::Result<
     let Converted { dump, sessions, subscriptions, waiting, retained, omissions } =
         converted.with_context(nothing_imported)?;
 
-    let store = journal::Options { budget_bytes: budget_bytes(directory), ..journal::Options::default() };
+    let store = storage::Options { budget_bytes: budget_bytes(directory), ..storage::Options::default() };
     let what = Restore { directory: directory.to_owned(), store, merge, holds: false, redact: |_, _, _| None };
     let restored = primer_dump::restore(what, Source::Stream(Box::new(Cursor::new(dump))), &mut |_| {});
     leave_to_owner(directory);

@@ -7,7 +7,7 @@ use primer_broker::{
     admin::inspect::commands::{AskWhy, Disconnect, GetOverview},
     diagnostics::model::Overview,
 };
-use primer_mapping::commands::{FiguresByRule, GetStats};
+use primer_mapping::commands::{GetStats, StatusByRule};
 use ratatui::{
     DefaultTerminal, Frame,
     crossterm::event::{self, KeyCode, KeyModifiers},
@@ -85,7 +85,7 @@ struct Screen<'t> {
     is_paused: bool,
     cursor: ListState,
     overview: Overview,
-    stats: FiguresByRule,
+    stats: StatusByRule,
 }
 
 pub(crate) fn run(top: &Top) -> anyhow::Result<ExitCode> {
@@ -99,7 +99,7 @@ pub(crate) fn run(top: &Top) -> anyhow::Result<ExitCode> {
         is_paused: false,
         cursor: ListState::default(),
         overview: Overview::default(),
-        stats: FiguresByRule::default(),
+        stats: StatusByRule::default(),
     };
     screen.refresh()?;
     if top.once || top.target.json || !std::io::stdout().is_terminal() {

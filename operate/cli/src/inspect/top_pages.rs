@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use primer_broker::diagnostics::model::{Finding, Flow, NodeShare, Overview};
-use primer_mapping::commands::FiguresByRule;
+use primer_mapping::commands::StatusByRule;
 
 use crate::{
     table::{
@@ -23,7 +23,7 @@ pub(super) enum Page {
 
 impl Page {
     /// Returns the page, beginning with a header. `stats` are the figures of the rules.
-    pub(super) fn text(self, all: &Overview, stats: &FiguresByRule) -> String {
+    pub(super) fn text(self, all: &Overview, stats: &StatusByRule) -> String {
         match self {
             Self::Clients => clients(all),
             Self::Flows => flows(all.flows.iter()),
@@ -126,7 +126,7 @@ pub(super) fn queues(all: &Overview) -> String {
     table("<QUEUE MESSAGES OLDEST IN/s OUT/s CONSUMERS LEASED FULL-IN", rows)
 }
 
-fn rules(stats: &FiguresByRule) -> String {
+fn rules(stats: &StatusByRule) -> String {
     let rows = stats.rules.iter().map(|(id, rule)| {
         [
             format!("{id}{}", if rule.is_resting { " (resting)" } else { "" }),
@@ -176,6 +176,6 @@ fn store(all: &Overview) -> String {
         ])
     };
     let header = "<NODE WRITTEN/s PAYLOAD/s COMMITS/s TODAY BUDGET LIVE FILES LIMIT LASTS";
-    let figures = table(header, all.nodes.iter().filter_map(row));
-    format!("{figures}\n{}", flows(all.flows.iter().filter(|flow| flow.is_stored)))
+    let status = table(header, all.nodes.iter().filter_map(row));
+    format!("{status}\n{}", flows(all.flows.iter().filter(|flow| flow.is_stored)))
 }

@@ -26,7 +26,7 @@ const PAYLOAD_SHOWN: usize = 512;
 /// Options of `primer queue browse`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Look {
+pub(crate) struct BrowseArgs {
     #[command(flatten)]
     named: Named,
     /// Maximum number of messages.
@@ -64,7 +64,7 @@ fn from(text: &str) -> Result<BrowseFrom, &'static str> {
     }
 }
 
-pub(super) fn run(look: &Look) -> anyhow::Result<ExitCode> {
+pub(super) fn run(look: &BrowseArgs) -> anyhow::Result<ExitCode> {
     let ago = |time| units::now_unix_ms().saturating_sub(units::millis(time));
     let header = look.header.as_ref().map(|text| match text.split_once('=') {
         Some((name, value)) => HeaderFilter { name: name.to_owned(), value: Some(value.to_owned()) },

@@ -45,7 +45,7 @@ pub(crate) enum Queue {
     /// Take messages out of a queue and print them. The exit code is 1 if no message arrives.
     Get(get::Get),
     /// Show the messages of a queue without taking them out.
-    Browse(browse::Look),
+    Browse(browse::BrowseArgs),
     /// Delete all messages of a queue, except those that a consumer holds.
     Purge(Destructive<One>),
     /// Move messages to another queue, except those that a consumer holds. By default, dead letters return to their

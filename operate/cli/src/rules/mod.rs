@@ -40,7 +40,7 @@ pub(crate) enum Rules {
     /// Show the next calls of rules, step by step.
     Trace(trace::Watch),
     /// Show or delete the stored state of a rule.
-    State(Destructive<state::Look>),
+    State(Destructive<state::StateArgs>),
 }
 
 #[derive(Debug, Args)]

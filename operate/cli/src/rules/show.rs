@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use clap::Args;
 use primer_mapping::{
     RuleStats,
-    commands::{GetStats, ListRules, RuleFigures, RuleList, RuleRow, Script},
+    commands::{GetStats, ListRules, RuleList, RuleRow, RuleStatus, Script},
 };
 use serde::Serialize;
 
@@ -40,13 +40,13 @@ pub(crate) struct Stats {
 /// JSON of `primer rule stats`.
 #[derive(Serialize)]
 struct FlatStats<'f> {
-    rules: BTreeMap<&'f str, FlatFigures<'f>>,
+    rules: BTreeMap<&'f str, FlatStatus<'f>>,
     missing: &'f [String],
 }
 
 /// Figures of a rule, with the counters among them.
 #[derive(Serialize)]
-struct FlatFigures<'f> {
+struct FlatStatus<'f> {
     #[serde(flatten)]
     stats: &'f RuleStats,
     waiting: Option<u64>,
@@ -99,9 +99,9 @@ fn rules_table(rules: &[RuleRow]) -> String {
             rule.stage.clone(),
             super::source(&rule.source, rule.silence_ms),
             format!("{}:{}", plain(&rule.script), rule.line),
-            units::count(rule.figures.stats.calls),
-            failed(&rule.figures.stats),
-            waiting(&rule.figures) + if rule.figures.is_resting { ", rests" } else { "" },
+            units::count(rule.status.stats.calls),
+            failed(&rule.status.stats),
+            waiting(&rule.status) + if rule.status.is_resting { ", rests" } else { "" },
         ]);
     }
     table.print(None)
@@ -132,20 +132,20 @@ fn scripts_table(scripts: &[Script]) -> String {
 /// Prints the statistics of rules.
 pub(super) fn stats(Stats { rule, scope }: &Stats) -> anyhow::Result<()> {
     let all = control::call(&scope.target, &GetStats { rule: rule.clone(), node: scope.node.clone() })?;
-    let flat = all.rules.iter().map(|(id, RuleFigures { waiting, is_resting, stats, last_failure })| {
+    let flat = all.rules.iter().map(|(id, RuleStatus { waiting, is_resting, stats, last_failure })| {
         let last_failure = last_failure.as_deref();
-        (&**id, FlatFigures { stats, waiting: *waiting, is_resting: *is_resting, last_failure })
+        (&**id, FlatStatus { stats, waiting: *waiting, is_resting: *is_resting, last_failure })
     });
     control::print(&scope.target, &FlatStats { rules: flat.collect(), missing: &all.missing }, |_| {
         let text = match rule {
-            None => figures(&all.rules),
-            Some(_) => all.rules.iter().map(|(id, figures)| one(id, figures)).collect(),
+            None => status(&all.rules),
+            Some(_) => all.rules.iter().map(|(id, status)| one(id, status)).collect(),
         };
         format!("{text}{}", missing_nodes(&all.missing))
     })
 }
 
-fn figures(rules: &BTreeMap<String, RuleFigures>) -> String {
+fn status(rules: &BTreeMap<String, RuleStatus>) -> String {
     if rules.is_empty() {
         return rules_table(&[]);
     }
@@ -161,8 +161,8 @@ fn figures(rules: &BTreeMap<String, RuleFigures>) -> String {
         ("MAX", Align::Right),
         ("WAITING", Align::Right),
     ]);
-    for (id, figures) in rules {
-        let stats = &figures.stats;
+    for (id, status) in rules {
+        let stats = &status.stats;
         let [operations, mean, max] = costs(stats).unwrap_or_else(|| ["-"; 3].map(str::to_owned));
         table.row(vec![
             plain(id),
@@ -174,15 +174,15 @@ fn figures(rules: &BTreeMap<String, RuleFigures>) -> String {
             operations,
             mean,
             max,
-            waiting(figures),
+            waiting(status),
         ]);
     }
     table.print(None)
 }
 
 /// Returns all statistics of one rule.
-fn one(rule: &str, figures: &RuleFigures) -> String {
-    let stats = &figures.stats;
+fn one(rule: &str, status: &RuleStatus) -> String {
+    let stats = &status.stats;
     let mut shown = format!("rule {}\n", plain(rule));
     let mut line = |name: &str, value: String| {
         let _ = writeln!(shown, "  {name:<17} {value}");
@@ -211,8 +211,8 @@ fn one(rule: &str, figures: &RuleFigures) -> String {
         line("time, mean", mean);
         line("time, max", max);
     }
-    line("waiting", waiting(figures));
-    if let Some(failure) = &figures.last_failure {
+    line("waiting", waiting(status));
+    if let Some(failure) = &status.last_failure {
         line("last failure", plain(failure));
     }
     shown
@@ -229,8 +229,8 @@ fn costs(stats: &RuleStats) -> Option<[String; 3]> {
     (stats.calls > 0).then(|| [operations, micros(mean(stats.micros)), micros(stats.micros_max as f64)])
 }
 
-fn waiting(figures: &RuleFigures) -> String {
-    figures.waiting.map_or_else(|| "-".to_owned(), units::count)
+fn waiting(status: &RuleStatus) -> String {
+    status.waiting.map_or_else(|| "-".to_owned(), units::count)
 }
 
 #[cfg(test)]
@@ -239,7 +239,7 @@ mod tests {
 
     use super::*;
 
-    fn busy() -> RuleFigures {
+    fn busy() -> RuleStatus {
         let failures = [("error".to_owned(), 1), ("fan_out".to_owned(), 0)].into();
         let stats = RuleStats {
             calls: 4,
@@ -252,7 +252,7 @@ mod tests {
             failures,
             ..RuleStats::default()
         };
-        RuleFigures { waiting: Some(1200), is_resting: false, stats, last_failure: Some("3:5: error: no".to_owned()) }
+        RuleStatus { waiting: Some(1200), is_resting: false, stats, last_failure: Some("3:5: error: no".to_owned()) }
     }
 
     #[test]
@@ -279,8 +279,8 @@ mod tests {
 
     #[test]
     fn figures_are_those_of_a_call() {
-        let new = RuleFigures { waiting: None, stats: RuleStats::default(), ..busy() };
-        let all = figures(&[("units".to_owned(), busy()), ("new".to_owned(), new)].into());
+        let new = RuleStatus { waiting: None, stats: RuleStats::default(), ..busy() };
+        let all = status(&[("units".to_owned(), busy()), ("new".to_owned(), new)].into());
         let lines: Vec<String> =
             all.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(lines[1..], ["new 0 0 0 0 0 - - - -", "units 4 1 0 1 3 100 30 µs 1.5 ms 1,200"]);

@@ -13,7 +13,7 @@ use crate::{
 /// Options of `primer rule state`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Look {
+pub(crate) struct StateArgs {
     /// Identifier of the rule.
     rule: String,
     /// Delete the state instead of showing it.
@@ -26,8 +26,8 @@ pub(crate) struct Look {
     target: Target,
 }
 
-pub(super) fn run(asking: Destructive<Look>) -> anyhow::Result<()> {
-    let question = |look: &Look| format!("Delete the state of the rule {:?}?", look.rule);
+pub(super) fn run(asking: Destructive<StateArgs>) -> anyhow::Result<()> {
+    let question = |look: &StateArgs| format!("Delete the state of the rule {:?}?", look.rule);
     let look = if asking.options.reset { asking.confirm(question)? } else { asking.options };
     let rule = look.rule.clone();
     let node = look.node.clone();

@@ -9,7 +9,7 @@ use std::{
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use primer_config::{
     Flags,
-    schema::{Default, Flag, Given, Key, Takes, sections},
+    schema::{Default, Flag, FlagArgument, Given, Key, sections},
 };
 
 use crate::config::FILE;
@@ -17,7 +17,7 @@ use crate::config::FILE;
 /// Configuration options of a broker. Sizes are bytes, or numbers with K, M or G (powers of 1024); times are seconds,
 /// or numbers with ms, s, m, h or d.
 #[derive(Debug, Args)]
-pub(crate) struct Said {
+pub(crate) struct ConfigFlags {
     /// Configuration file [default: ./primer.toml, if there is one] [env: PRIMER_CONFIG]. Options override environment
     /// variables, which override the file. config/primer.toml lists all keys.
     #[arg(short, long, value_name = "FILE")]
@@ -49,7 +49,7 @@ fn assignment(text: &str) -> Result<(String, String), &'static str> {
 #[derive(Debug)]
 struct Keys(Vec<(String, Vec<String>)>);
 
-impl Said {
+impl ConfigFlags {
     pub(crate) fn into_flags(self) -> Flags {
         let Self { config, port, bind, queues, keys, set } = self;
         let named =
@@ -61,18 +61,18 @@ impl Said {
 
 impl FromArgMatches for Keys {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut said = Vec::new();
+        let mut flags = Vec::new();
         for (_, flag) in all() {
-            let values: Vec<String> = if matches!(flag.takes, Takes::Nothing { .. }) {
+            let values: Vec<String> = if matches!(flag.argument, FlagArgument::Nothing { .. }) {
                 if matches.get_flag(flag.long) { vec![String::new()] } else { Vec::new() }
             } else {
                 matches.get_many::<String>(flag.long).into_iter().flatten().cloned().collect()
             };
             if !values.is_empty() {
-                said.push((flag.key.to_owned(), values));
+                flags.push((flag.key.to_owned(), values));
             }
         }
-        Ok(Self(said))
+        Ok(Self(flags))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -99,11 +99,11 @@ fn all() -> impl Iterator<Item = (&'static Key, &'static Flag)> {
 fn argument(key: &'static Key, flag: &Flag) -> Arg {
     let argument = Arg::new(flag.long).long(flag.long).help(help(key, flag));
     let argument = if let Some(short) = flag.short { argument.short(short) } else { argument };
-    match flag.takes {
-        Takes::Nothing { .. } => argument.action(ArgAction::SetTrue),
+    match flag.argument {
+        FlagArgument::Nothing { .. } => argument.action(ArgAction::SetTrue),
         // Errors about a value show it, so secrets are checked later.
-        Takes::Value(name) if key.is_secret() => argument.value_name(name).action(ArgAction::Append),
-        Takes::Value(name) => {
+        FlagArgument::Value(name) if key.is_secret() => argument.value_name(name).action(ArgAction::Append),
+        FlagArgument::Value(name) => {
             let check = |text: &str| key.read(Given::Word(text), "".as_ref()).map(|_| text.to_owned());
             argument.value_name(name).value_parser(check)
         }
@@ -112,10 +112,10 @@ fn argument(key: &'static Key, flag: &Flag) -> Arg {
 
 /// Returns the description of the key, with its default.
 fn help(key: &Key, flag: &Flag) -> String {
-    let doc = if let Takes::Nothing { doc, .. } = flag.takes { doc } else { &key.doc };
+    let doc = if let FlagArgument::Nothing { doc, .. } = flag.argument { doc } else { &key.doc };
     let mut text = doc.trim_end_matches('.').to_owned();
-    match (flag.takes, &key.default) {
-        (Takes::Nothing { .. }, _) => {}
+    match (flag.argument, &key.default) {
+        (FlagArgument::Nothing { .. }, _) => {}
         (_, Default::Value(value)) => text.extend(value.as_str().map(|word| format!(" [default: {word}]"))),
         (_, Default::Nothing { means, .. }) => text.push_str(&format!(" [default: {means}]")),
     }
@@ -134,22 +134,22 @@ mod tests {
     #[derive(Debug, Parser)]
     struct Line {
         #[command(flatten)]
-        said: Said,
+        flags: ConfigFlags,
     }
 
-    fn said(arguments: &[&str]) -> Result<Flags, String> {
+    fn parse(arguments: &[&str]) -> Result<Flags, String> {
         let line = Line::try_parse_from([&["serve"], arguments].concat());
-        line.map(|line| line.said.into_flags()).map_err(|error| error.to_string())
+        line.map(|line| line.flags.into_flags()).map_err(|error| error.to_string())
     }
 
     #[test]
     fn what_is_given_is_handed_on_and_nothing_else() {
-        assert!(said(&[]).unwrap().keys.is_empty());
-        let flags = said(&["--user", "a:b", "--user", "c:d", "--set", "hook.url=http://a/?b=c"]).unwrap();
+        assert!(parse(&[]).unwrap().keys.is_empty());
+        let flags = parse(&["--user", "a:b", "--user", "c:d", "--set", "hook.url=http://a/?b=c"]).unwrap();
         assert_eq!(flags.keys, [("access.users".to_owned(), vec!["a:b".to_owned(), "c:d".to_owned()])]);
         assert_eq!(flags.set, [("hook.url".to_owned(), "http://a/?b=c".to_owned())]);
-        assert!(said(&["--user", ":secret"]).is_ok(), "a secret is refused where it is not shown");
-        let flags = said(&["-c", "f", "-p", "1", "--bind", "::1,[::2]"]).unwrap();
+        assert!(parse(&["--user", ":secret"]).is_ok(), "a secret is refused where it is not shown");
+        let flags = parse(&["-c", "f", "-p", "1", "--bind", "::1,[::2]"]).unwrap();
         assert_eq!((flags.config, flags.port, flags.bind.len()), (Some("f".into()), Some(1), 2));
     }
 
@@ -160,14 +160,14 @@ mod tests {
             (["--set", "mqtt.max_qos"], &["KEY=VALUE"]),
             (["--bind", "example.org"], &["--bind", "no IP address"]),
         ] {
-            let why = said(&arguments).unwrap_err();
+            let why = parse(&arguments).unwrap_err();
             assert!(words.iter().all(|word| why.contains(word)), "{arguments:?}: {why}");
         }
     }
 
     #[test]
     fn each_option_says_what_holds_without_it() {
-        let help = <Said as Args>::augment_args(Command::new("serve")).render_long_help().to_string();
+        let help = <ConfigFlags as Args>::augment_args(Command::new("serve")).render_long_help().to_string();
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
         for text in ["[default: primer]", "PRIMER_DISK_LIMIT", "half of what the machine"] {
             assert!(help.contains(text), "no {text} in {help}");

@@ -31,7 +31,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) use self::{
     access::{authority, guard},
-    flags::Said,
+    flags::ConfigFlags,
 };
 use self::{
     log::Output,
@@ -50,7 +50,7 @@ pub(crate) struct Serve {
     #[arg(long)]
     test_config: bool,
     #[command(flatten)]
-    said: Said,
+    flags: ConfigFlags,
 }
 
 /// Parts of the program that run beside the broker. Dropping the value ends them.
@@ -66,7 +66,7 @@ struct Services {
 
 /// Runs the broker until SIGINT or SIGTERM.
 pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
-    let flags = arguments.said.into_flags();
+    let flags = arguments.flags.into_flags();
     if arguments.test_config {
         return config::check(&flags);
     }

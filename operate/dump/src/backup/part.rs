@@ -8,7 +8,7 @@ use std::{
 
 use primer::internal::{
     cluster::Call,
-    journal::{Image, ImageHandle},
+    storage::{Image, ImageHandle},
 };
 use primer_broker::admin::console::Console;
 use serde::{Deserialize, Serialize};
@@ -136,8 +136,8 @@ impl Parts {
 
     async fn sync(&self) {
         let node = self.console.node();
-        if let Some(journal) = node.backend().journal() {
-            journal.look_at_clock(); // the dump converts its deadlines by the time in the store
+        if let Some(storage) = node.backend().storage() {
+            storage.look_at_clock(); // the dump converts its deadlines by the time in the store
         }
         // A disk that refuses writes is the best reason for a backup, so the result does not matter.
         let _ = node.sync().await;
@@ -146,7 +146,7 @@ impl Parts {
     async fn take_image(&self, backup: &str) -> Result<Reply, String> {
         let node = self.console.node().clone();
         let pause = if node.cluster().is_some() { PAUSE_MAX } else { Duration::ZERO };
-        let taken = spawn_blocking(move || node.backend().journal().map(|journal| journal.store().image(pause))).await;
+        let taken = spawn_blocking(move || node.backend().storage().map(|storage| storage.store().image(pause))).await;
         let Some(taken) = taken.map_err(|error| error.to_string())? else { return Ok(Reply::NoImage) };
         let (image, handle) = taken.map_err(|error| format!("cannot read the store: {error}"))?;
         let (_, total_bytes) = handle.progress();

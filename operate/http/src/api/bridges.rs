@@ -53,19 +53,19 @@ struct BridgeRow {
     status: &'static str,
     enable: bool,
     #[serde(flatten)]
-    figures: BridgeStatus,
+    details: BridgeStatus,
 }
 
 impl BridgeRow {
-    fn of(figures: BridgeStatus) -> Self {
-        let status = match figures.state {
-            _ if figures.is_connected => "connected",
+    fn of(details: BridgeStatus) -> Self {
+        let status = match details.state {
+            _ if details.is_connected => "connected",
             Phase::Connecting => "connecting",
             Phase::Paused | Phase::Disabled => "stopped",
             _ => "disconnected",
         };
-        let r#type = if figures.address.starts_with("http") { "http" } else { "mqtt" };
-        Self { r#type, status, enable: figures.state != Phase::Disabled, figures }
+        let r#type = if details.address.starts_with("http") { "http" } else { "mqtt" };
+        Self { r#type, status, enable: details.state != Phase::Disabled, details }
     }
 }
 

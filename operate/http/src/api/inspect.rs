@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::{Extension, extract::Query};
 use primer::internal::{
     cluster::Call,
-    journal::{Cause, Figures, Wear},
+    storage::{Cause, StoreStats, Wear},
 };
 use primer_broker::{
     admin::{
@@ -273,11 +273,11 @@ async fn get_store(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Store> {
 }
 
 fn own_store(app: &App, flash_wear_percent: Option<u32>) -> Option<Store> {
-    let journal = app.console.node().backend().journal()?;
+    let storage = app.console.node().backend().storage()?;
     let options = app.console.options();
     let data = options.data.as_ref()?;
-    let all = journal.store().figures();
-    let Figures {
+    let all = storage.store().stats();
+    let StoreStats {
         written_bytes,
         written_today_bytes,
         payload_bytes,

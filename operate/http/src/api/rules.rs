@@ -57,7 +57,7 @@ struct Rule {
 
 impl Rule {
     fn of(mut row: RuleRow, caller: &Caller) -> Self {
-        row.figures.last_failure.take_if(|_| !caller.sees_payloads());
+        row.status.last_failure.take_if(|_| !caller.sees_payloads());
         Self { name: row.id.clone(), enable: true, row }
     }
 }

@@ -17,7 +17,7 @@ use primer_core::{
     message::Message,
     properties::{Properties, Property},
     queue::Verdict,
-    shares::PartyId,
+    shares::TenantId,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::SemaphorePermit, time::timeout};
@@ -182,7 +182,7 @@ async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<Stri
     }
     let messages_max = request.max()? as usize;
     let queue = app.console.node().queue(&name).map_err(ApiError::of_node)?;
-    let group = queue.backend().group_for(request.group()?, party_of(&caller)).map_err(ApiError::of_node)?;
+    let group = queue.backend().group_for(request.group()?, tenant_of(&caller)).map_err(ApiError::of_node)?;
     let deliveries = group.pull(messages_max, wait).await.map_err(ApiError::of_node)?;
     lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_queue), queue.definition().lease)
 }
@@ -198,7 +198,7 @@ async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<Strin
     let log = app.console.node().log(&name).map_err(ApiError::of_node)?;
     let log = log.filtered(request.topic.as_deref().unwrap_or("#")).map_err(ApiError::of_node)?;
     let lease = log.info().await.map_err(ApiError::of_node)?.definition.lease.or(Some(ConsumeOptions::LEASE));
-    let options = ConsumeOptions { lease, party: party_of(&caller), ..ConsumeOptions::prefetch(request.max()?) };
+    let options = ConsumeOptions { lease, tenant: tenant_of(&caller), ..ConsumeOptions::prefetch(request.max()?) };
     let mut consumer = log.group(request.group()?).consume_with(options).map_err(ApiError::of_node)?;
     // Records come from the head of the log, which even a pull that does not want to wait has to ask.
     let deliveries =
@@ -209,9 +209,9 @@ async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<Strin
     lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_log), lease)
 }
 
-/// Returns the party in whose share of the groups a new group counts.
-fn party_of(caller: &Caller) -> PartyId {
-    PartyId::of_user(Some(&caller.actor.name))
+/// Returns the tenant in whose share of the groups a new group counts.
+fn tenant_of(caller: &Caller) -> TenantId {
+    TenantId::of_user(Some(&caller.actor.name))
 }
 
 /// Parses a body whose fields are all optional, so that the body itself is.

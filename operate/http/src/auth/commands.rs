@@ -85,11 +85,15 @@ pub struct Keys {
 }
 
 pub(crate) fn router(app: Weak<App>) -> Router<Arc<App>> {
-    Router::new(move || app.upgrade()).on_call(create_link).on(create_key).on(delete_key).on(list_keys)
+    Router::new(move || app.upgrade()).on_with_context(create_link).on(create_key).on(delete_key).on(list_keys)
 }
 
-async fn create_link(app: Arc<App>, request: CreateLink, call: frontend::Call) -> Result<Link, CommandError> {
-    Ok(Link { link: app.sign_in_link(request.role, call.caller) })
+async fn create_link(
+    app: Arc<App>,
+    request: CreateLink,
+    context: frontend::CommandContext,
+) -> Result<Link, CommandError> {
+    Ok(Link { link: app.sign_in_link(request.role, context.caller) })
 }
 
 async fn create_key(app: Arc<App>, CreateKey { name, role }: CreateKey) -> Result<CreatedKey, CommandError> {
@@ -97,14 +101,14 @@ async fn create_key(app: Arc<App>, CreateKey { name, role }: CreateKey) -> Resul
     let secret = keys::add(node, &app.policy.read().keys, &name, role)?;
     frontend::stored(node).await?;
     let key = KeyRow { name, role, is_from_file: false };
-    Ok(CreatedKey { key, secret, is_kept: node.backend().journal().is_some() })
+    Ok(CreatedKey { key, secret, is_kept: node.backend().storage().is_some() })
 }
 
 async fn delete_key(app: Arc<App>, DeleteKey { name }: DeleteKey) -> Result<DeletedKey, CommandError> {
     let node = app.console.node();
     keys::remove(node, &app.policy.read().keys, &name)?;
     frontend::stored(node).await?;
-    Ok(DeletedKey { name, is_kept: node.backend().journal().is_some() })
+    Ok(DeletedKey { name, is_kept: node.backend().storage().is_some() })
 }
 
 async fn list_keys(app: Arc<App>, _: ListKeys) -> Result<Keys, CommandError> {

@@ -73,11 +73,11 @@ fn by_kind<const N: usize>(
     name: &str,
     help: &str,
     label: &'static str,
-    figures: impl Fn(&BridgeStatus) -> [(&'static str, u64); N],
+    stats: impl Fn(&BridgeStatus) -> [(&'static str, u64); N],
 ) {
     let family = all.family(name, help);
     for one in bridges {
-        for (kind, count) in figures(one) {
+        for (kind, count) in stats(one) {
             family.add(&[("bridge", &one.name), (label, kind)], count);
         }
     }

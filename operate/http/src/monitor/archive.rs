@@ -186,6 +186,6 @@ impl HistoryFile {
 
     /// Returns false while the disk is full or has failed. Its last room is for the store.
     fn may_write(&self) -> bool {
-        self.console.node().backend().journal().is_some_and(|journal| journal.takes_writes().is_ok())
+        self.console.node().backend().storage().is_some_and(|storage| storage.takes_writes().is_ok())
     }
 }

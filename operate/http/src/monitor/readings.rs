@@ -93,7 +93,7 @@ impl Reading {
     pub(super) fn of_queue(console: &Console, unix_ms: u64, queue: &QueueInfo) -> Self {
         let counts = &queue.counts;
         let dropped = counts.refused + counts.expired + counts.trimmed + counts.evicted + counts.lost;
-        let leased = queue.groups.iter().map(|group| group.figures.leased as u64).sum();
+        let leased = queue.groups.iter().map(|group| group.stats.leased as u64).sum();
         let oldest_s = queue.oldest.map_or(0, |at| unix_ms.saturating_sub(unix_ms_of(at)) / 1_000);
         let levels = [queue.messages as u64, leased, oldest_s];
         // Only the leader sees all of the traffic.

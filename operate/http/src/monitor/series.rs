@@ -16,7 +16,7 @@ const OTHERS: &str = "...";
 
 /// Figure, with the way in which several figures become one.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Figure {
+pub(crate) enum Measurement {
     Sum(u64),
     Max(u64),
 }
@@ -26,7 +26,7 @@ pub(crate) enum Figure {
 pub(crate) struct Series<const N: usize>(pub(crate) BTreeMap<String, [u64; N]>);
 
 impl<const N: usize> Series<N> {
-    pub(crate) fn next<'n>(&self, rows: impl Iterator<Item = (&'n str, [Figure; N])>) -> Self {
+    pub(crate) fn next<'n>(&self, rows: impl Iterator<Item = (&'n str, [Measurement; N])>) -> Self {
         let mut next = BTreeMap::new();
         let mut free = if self.0.contains_key(OTHERS) { 0 } else { LABELS_MAX - self.0.len() };
         for (name, row) in rows {
@@ -42,8 +42,8 @@ impl<const N: usize> Series<N> {
             };
             for (all, figure) in next.entry(label).or_insert([0; N]).iter_mut().zip(row) {
                 *all = match figure {
-                    Figure::Sum(more) => *all + more,
-                    Figure::Max(other) => other.max(*all),
+                    Measurement::Sum(more) => *all + more,
+                    Measurement::Max(other) => other.max(*all),
                 };
             }
         }
@@ -52,13 +52,13 @@ impl<const N: usize> Series<N> {
 }
 
 /// Returns the figures of a queue in the order of `metrics::primer::QUEUES`.
-pub(super) fn queue_row(unix_ms: u64, queue: &QueueInfo) -> [Figure; 15] {
+pub(super) fn queue_row(unix_ms: u64, queue: &QueueInfo) -> [Measurement; 15] {
     let Counts { pushed, delivered, redelivered, acked, dead, refused, expired, trimmed, evicted, lost, .. } =
         queue.counts;
     let (consumers, leased) = queue
         .groups
         .iter()
-        .fold((0, 0), |sums, group| (sums.0 + group.figures.consumers as u64, sums.1 + group.figures.leased as u64));
+        .fold((0, 0), |sums, group| (sums.0 + group.stats.consumers as u64, sums.1 + group.stats.leased as u64));
     let mut row = [
         0,
         queue.messages as u64,
@@ -76,29 +76,29 @@ pub(super) fn queue_row(unix_ms: u64, queue: &QueueInfo) -> [Figure; 15] {
         evicted,
         lost,
     ]
-    .map(Figure::Sum);
-    row[0] = Figure::Max(queue.oldest.map_or(0, |at| unix_ms.saturating_sub(unix_ms_of(at)) * 1_000));
+    .map(Measurement::Sum);
+    row[0] = Measurement::Max(queue.oldest.map_or(0, |at| unix_ms.saturating_sub(unix_ms_of(at)) * 1_000));
     row
 }
 
 /// Returns the figures of a rule in the order of `metrics::primer::RULES`.
-pub(super) fn rule_row(stats: &RuleStats) -> [Figure; 9] {
+pub(super) fn rule_row(stats: &RuleStats) -> [Measurement; 9] {
     let RuleStats { ok, dropped, retried, dead, refused, passed, outputs, micros, operations, .. } = *stats;
-    [ok, dropped, retried, dead, refused, passed, outputs, micros, operations].map(Figure::Sum)
+    [ok, dropped, retried, dead, refused, passed, outputs, micros, operations].map(Measurement::Sum)
 }
 
 /// Returns the figures of a log in the order of `metrics::primer::LOGS`.
-pub(super) fn log_row(log: &LogInfo) -> [Figure; 8] {
+pub(super) fn log_row(log: &LogInfo) -> [Measurement; 8] {
     let of_replica = |figure| if log.is_current { figure } else { 0 };
     [
-        Figure::Sum(of_replica(log.messages)),
-        Figure::Sum(log.bytes),
-        Figure::Max(of_replica(log.next_offset)),
-        Figure::Max(of_replica(log.groups.iter().map(|group| group.lag).max().unwrap_or(0))),
-        Figure::Max(log.replicas.iter().filter(|replica| replica.is_up).count() as u64),
-        Figure::Sum(log.replicas.iter().filter_map(|replica| replica.missing).sum()),
-        Figure::Sum(log.outbox_bytes),
-        Figure::Max(log.is_blocked.into()),
+        Measurement::Sum(of_replica(log.messages)),
+        Measurement::Sum(log.bytes),
+        Measurement::Max(of_replica(log.next_offset)),
+        Measurement::Max(of_replica(log.groups.iter().map(|group| group.lag).max().unwrap_or(0))),
+        Measurement::Max(log.replicas.iter().filter(|replica| replica.is_up).count() as u64),
+        Measurement::Sum(log.replicas.iter().filter_map(|replica| replica.missing).sum()),
+        Measurement::Sum(log.outbox_bytes),
+        Measurement::Max(log.is_blocked.into()),
     ]
 }
 
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_queue_with_the_name_of_the_sum_takes_one_label() {
-        let row = |name| (name, [Figure::Sum(1)]);
+        let row = |name| (name, [Measurement::Sum(1)]);
         assert!(
             Series::default()
                 .next([row("...")].into_iter())
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn a_name_keeps_its_label_while_others_come_and_go() {
         let names: Vec<String> = (0..300).map(|number| format!("{number:03}")).collect();
-        let rows = |from: usize| names[from..].iter().map(|name| (&**name, [Figure::Sum(1), Figure::Max(7)]));
+        let rows = |from: usize| names[from..].iter().map(|name| (&**name, [Measurement::Sum(1), Measurement::Max(7)]));
         let series = Series::default().next(rows(150)).next(rows(0));
         assert_eq!((series.0.len(), series.0["150"], series.0[OTHERS]), (101, [1, 7], [200, 7]));
         assert_eq!(series.next(rows(200)).next(rows(200)).0[OTHERS], [50, 7]);

@@ -40,8 +40,8 @@ pub struct Tolerance {
 
 /// Messages that may be joined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Likeness {
-    /// Those with equal costs and deadlines. All figures of the queue stay exact.
+pub(crate) enum MergeKey {
+    /// Those with equal costs and deadlines. All statistics of the queue stay exact.
     Equal,
     /// Those with any costs and with near deadlines.
     Similar,
@@ -82,8 +82,8 @@ impl Stub {
     }
 }
 
-impl Likeness {
-    /// Returns the likeness for a queue of so many messages.
+impl MergeKey {
+    /// Returns the merge key for a queue of so many messages.
     pub(crate) const fn for_len(len: usize) -> Self {
         if len > crate::limits::EXACT_MESSAGES_MAX { Self::Similar } else { Self::Equal }
     }
@@ -97,8 +97,8 @@ impl From<Stub> for Span {
 
 impl Span {
     /// Appends the next messages, unless the result would be too large or too vague. Returns true on success.
-    pub(crate) fn join(&mut self, next: &Self, likeness: Likeness) -> bool {
-        self.joined(next, likeness).map(|both| *self = both).is_some()
+    pub(crate) fn join(&mut self, next: &Self, merge_key: MergeKey) -> bool {
+        self.joined(next, merge_key).map(|both| *self = both).is_some()
     }
 
     /// Brings the deadlines nearer.
@@ -152,12 +152,12 @@ impl Span {
         (0..).zip(self.stubs()).all(|(index, stub)| show(stub.reference + spread(index), stub.len));
     }
 
-    fn joined(&self, next: &Self, likeness: Likeness) -> Option<Self> {
+    fn joined(&self, next: &Self, merge_key: MergeKey) -> Option<Self> {
         let [own, other] = [self.all, next.all];
         let has_same_cost =
             u64::from(own.cost) * u64::from(next.count) == u64::from(other.cost) * u64::from(self.count);
         let is_equal = has_same_cost && own.expires_at_ms == other.expires_at_ms;
-        if self.positions().end != other.position.0 || (likeness == Likeness::Equal && !is_equal) {
+        if self.positions().end != other.position.0 || (merge_key == MergeKey::Equal && !is_equal) {
             return None;
         }
         // Reference that the first message would have if the next ones reached back to it.
@@ -199,7 +199,7 @@ mod tests {
                 (0..).zip(messages).map(|(position, (at, cost, expiry))| stub(position, at, cost, expiry)).collect();
             let mut spans: Vec<Span> = Vec::new();
             for stub in &exact {
-                if !spans.last_mut().is_some_and(|last| last.join(&Span::from(*stub), Likeness::Similar)) {
+                if !spans.last_mut().is_some_and(|last| last.join(&Span::from(*stub), MergeKey::Similar)) {
                     spans.push(Span::from(*stub));
                 }
             }
@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn a_message_that_expires_never_joins_one_that_does_not() {
         let mut span = Span::from(stub(0, 1, 5, NEVER_MS));
-        assert!(!span.join(&stub(1, 2, 5, 9_000).into(), Likeness::Similar));
-        assert!(span.join(&stub(1, 2, 5, NEVER_MS).into(), Likeness::Equal));
+        assert!(!span.join(&stub(1, 2, 5, 9_000).into(), MergeKey::Similar));
+        assert!(span.join(&stub(1, 2, 5, NEVER_MS).into(), MergeKey::Equal));
     }
 }

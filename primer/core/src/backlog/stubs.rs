@@ -7,7 +7,7 @@ use std::{collections::VecDeque, ops::Range};
 
 use super::{
     Position, Stub,
-    span::{Likeness, Span},
+    span::{MergeKey, Span},
 };
 
 /// Number of spans at which a chunk is divided: 48 KiB.
@@ -39,14 +39,14 @@ impl Stubs {
         }
         let last = self.chunks.len() - 1;
         let (at, index) = place.unwrap_or((last, self.chunks[last].len()));
-        let likeness = Likeness::for_len(self.len);
+        let merge_key = MergeKey::for_len(self.len);
         let chunk = &mut self.chunks[at];
-        if chunk.get(index).is_some_and(|next| span.join(next, likeness)) {
+        if chunk.get(index).is_some_and(|next| span.join(next, merge_key)) {
             chunk.remove(index);
             self.spans -= 1;
         }
         let before = index.checked_sub(1).and_then(|before| chunk.get_mut(before));
-        if !before.is_some_and(|before| before.join(&span, likeness)) {
+        if !before.is_some_and(|before| before.join(&span, merge_key)) {
             self.insert_span(at, index, span);
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::{
-    Attempts, ConsumerId, Content, Death, EndReason, Event, GroupId, LeaseId, Loan, Mode, Position,
+    Assignment, Attempts, ConsumerId, Content, DeadLetterReason, EndReason, Event, GroupId, LeaseId, Mode, Position,
     delays::Waiting,
     group::{ConsumerGroup, Lease},
     keys::{Age, Keys},
@@ -160,7 +160,7 @@ impl<T: Content> Dispatcher<'_, T> {
         }
         // The node stopped, or the limit was lowered, before the last delivery ended.
         if attempts.is_used_up(self.deliveries_max) {
-            self.tracker.finish(self.slot, position, EndReason::Dead(Death::Deliveries), attempts.failed);
+            self.tracker.finish(self.slot, position, EndReason::Dead(DeadLetterReason::Deliveries), attempts.failed);
             return Look::Not;
         }
         if !attempts.is_redelivery()
@@ -194,7 +194,7 @@ impl<T: Content> Dispatcher<'_, T> {
         // Without a limit no message becomes a dead letter, so there is no culprit to find.
         let is_isolated = attempts.is_suspect() && self.deliveries_max > 0 && !is_once;
         let lease = LeaseId(*self.next_lease);
-        if !group.lend(self.now_ms, consumer, Loan { lease, position, attempts }, is_isolated) {
+        if !group.assign(self.now_ms, consumer, Assignment { lease, position, attempts }, is_isolated) {
             self.tracker.give_back(self.slot, position, attempts, key);
             return;
         }

@@ -84,12 +84,12 @@ pub enum EndReason {
     /// The message's record was damaged.
     Lost,
     /// The message moves to the dead letters.
-    Dead(Death),
+    Dead(DeadLetterReason),
 }
 
 /// Reason why a message moves to the dead letters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Death {
+pub enum DeadLetterReason {
     /// A consumer rejected the message.
     Rejected,
     /// The message reached the maximum number of deliveries.

@@ -7,7 +7,8 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::{
-    Attempts, ConsumerId, Credit, GroupId, LeaseId, Loan, Others, Verdict, Window, delays::Delays, keys::Keys,
+    Assignment, Attempts, ConsumerId, Credit, GroupId, LeaseId, OtherConsumers, Verdict, Window, delays::Delays,
+    keys::Keys,
 };
 
 /// Delivery guarantee of a group.
@@ -39,9 +40,9 @@ pub struct GroupOptions {
     pub order: Order,
 }
 
-/// Figures of a group.
+/// Statistics of a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct GroupFigures {
+pub struct GroupStats {
     /// Messages that the group has not finished.
     pub pending: usize,
     /// Messages leased to consumers of the group.
@@ -52,7 +53,7 @@ pub struct GroupFigures {
     pub consumers: usize,
 }
 
-impl GroupFigures {
+impl GroupStats {
     /// Returns the number of messages that wait only for a consumer.
     #[must_use]
     pub const fn ready(&self) -> usize {
@@ -222,9 +223,9 @@ impl ConsumerGroup {
         self.with_consumer(id, |consumer| change(&mut consumer.window))
     }
 
-    /// Gives a message to a consumer as [`Window::lend`] does, and ends the consumer's turn.
-    pub(super) fn lend(&mut self, now_ms: u64, id: ConsumerId, loan: Loan, is_isolated: bool) -> bool {
-        if self.with_window(id, |window| window.lend(now_ms, loan, is_isolated)) != Some(true) {
+    /// Gives a message to a consumer as [`Window::assign`] does, and ends the consumer's turn.
+    pub(super) fn assign(&mut self, now_ms: u64, id: ConsumerId, assignment: Assignment, is_isolated: bool) -> bool {
+        if self.with_window(id, |window| window.assign(now_ms, assignment, is_isolated)) != Some(true) {
             self.draining.push(id);
             return false;
         }
@@ -241,7 +242,7 @@ impl ConsumerGroup {
     }
 
     /// Ends the leases and the rests whose time is up. Returns the messages that the consumers lose.
-    pub(super) fn expire(&mut self, now_ms: u64, others: Others) -> Vec<(Loan, Verdict)> {
+    pub(super) fn expire(&mut self, now_ms: u64, others: OtherConsumers) -> Vec<(Assignment, Verdict)> {
         if now_ms < self.soonest_ms {
             return Vec::new();
         }

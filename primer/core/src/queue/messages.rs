@@ -9,13 +9,13 @@ use super::{
     priority_list::{Entry, PriorityList, Slot},
 };
 use crate::{
-    backlog::{Span, Tolerance, span::Likeness},
+    backlog::{Span, Tolerance, span::MergeKey},
     limits::{
         COMPACT_MEMORY_PART, COMPACT_MESSAGES_MIN, DELAY_BYTES, EXPIRY_SEEN_PER_MS, LOAD_BYTES, LOAD_WINDOW,
         PRIORITY_MAX, READY_HOT_BYTES, READY_HOT_MAX, UNMIXED_ENTRIES_MAX, UNMIXED_RUN_MIN,
     },
     message::hastened,
-    shares::{PartyId, Shares},
+    shares::{Shares, TenantId},
 };
 
 /// Place of an entry, valid until another entry is added or removed.
@@ -27,7 +27,7 @@ pub(super) struct At {
 
 /// Users whose messages may share an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Parties {
+enum Tenants {
     Same,
     /// Any, unless one of them has a long run.
     Mixed,
@@ -90,8 +90,8 @@ impl<T: Content> Messages<T> {
         }
         self.len += usize::from(entry.count);
         self.bytes += u64::from(entry.cost);
-        self.len_shares.add(entry.party, entry.count.into());
-        self.byte_shares.add(entry.party, entry.cost as usize);
+        self.len_shares.add(entry.tenant, entry.count.into());
+        self.byte_shares.add(entry.tenant, entry.cost as usize);
         if let Slot::Hot(_) = entry.place {
             self.hot += 1;
             self.hot_bytes += entry.cost as usize;
@@ -176,8 +176,8 @@ impl<T: Content> Messages<T> {
 
     /// Takes the messages of an entry out of the share of their user.
     fn leave_share(&mut self, entry: &Entry<T>) {
-        self.len_shares.remove(entry.party, entry.count.into());
-        self.byte_shares.remove(entry.party, entry.cost as usize);
+        self.len_shares.remove(entry.tenant, entry.count.into());
+        self.byte_shares.remove(entry.tenant, entry.cost as usize);
     }
 }
 
@@ -263,10 +263,10 @@ impl<T: Content> Messages<T> {
         }
     }
 
-    /// Returns true if a party other than this one holds more than four fifths of the messages or of their bytes.
-    pub(super) fn is_filled_by_another(&self, party: PartyId) -> bool {
+    /// Returns true if a tenant other than this one holds more than four fifths of the messages or of their bytes.
+    pub(super) fn is_filled_by_another(&self, tenant: TenantId) -> bool {
         let greedy = [self.len_shares.greedy(self.len as u64), self.byte_shares.greedy(self.bytes)];
-        greedy.iter().any(Option::is_some) && greedy.iter().flatten().all(|(greedy, _)| *greedy != party)
+        greedy.iter().any(Option::is_some) && greedy.iter().flatten().all(|(greedy, _)| *greedy != tenant)
     }
 
     /// Returns the number of messages of `each` bytes that have to go for a message of `cost` bytes.
@@ -275,16 +275,16 @@ impl<T: Content> Messages<T> {
     }
 
     /// Returns the user with more than four fifths of the messages or bytes, while these are above the low watermark.
-    pub(super) fn greedy_party(&self, terms: &Terms, cost: usize) -> Option<PartyId> {
+    pub(super) fn greedy_tenant(&self, terms: &Terms, cost: usize) -> Option<TenantId> {
         let by_len = self.len_shares.greedy(self.len as u64).filter(|_| self.excess_messages(terms) > 0);
         let by_bytes = self.byte_shares.greedy(self.bytes).filter(|_| self.excess_bytes(terms, cost) > 0);
-        by_len.or(by_bytes).map(|(party, _)| party)
+        by_len.or(by_bytes).map(|(tenant, _)| tenant)
     }
 
     /// Returns the user with more than four fifths of the bytes, or else of the messages.
-    pub(super) fn largest_party(&self) -> Option<PartyId> {
+    pub(super) fn largest_tenant(&self) -> Option<TenantId> {
         let greedy = self.byte_shares.greedy(self.bytes).or_else(|| self.len_shares.greedy(self.len as u64));
-        greedy.map(|(party, _)| party)
+        greedy.map(|(tenant, _)| tenant)
     }
 
     /// Returns the number of messages that have to go until the rest is below their low watermark.
@@ -483,21 +483,21 @@ impl<T: Content> Messages<T> {
             if stored - list.folded <= list.entries.len() / 4 {
                 continue;
             }
-            self.fold_list(at, Parties::Same, groups);
+            self.fold_list(at, Tenants::Same, groups);
             if self.lists[at].folded > UNMIXED_ENTRIES_MAX {
-                self.fold_list(at, Parties::Mixed, groups);
+                self.fold_list(at, Tenants::Mixed, groups);
             }
         }
     }
 
-    fn fold_list(&mut self, at: usize, parties: Parties, groups: &Groups) {
+    fn fold_list(&mut self, at: usize, tenants: Tenants, groups: &Groups) {
         let priority = self.lists[at].priority;
         let mut entries = std::mem::take(&mut self.lists[at].entries);
         // Each entry goes from the front to the back, or into the entry that went before it.
         let mut open: Option<Entry<T>> = None;
         for _ in 0..entries.len() {
             let Some(entry) = entries.pop_front().filter(|entry| !entry.is_gone()) else { continue };
-            if !open.as_mut().is_some_and(|open| self.join(priority, open, &entry, parties, groups)) {
+            if !open.as_mut().is_some_and(|open| self.join(priority, open, &entry, tenants, groups)) {
                 entries.extend(open.replace(entry));
             }
         }
@@ -509,25 +509,25 @@ impl<T: Content> Messages<T> {
     }
 
     /// Adds the next entry to an entry. Returns false if the two have to stay apart.
-    fn join(&mut self, priority: u8, entry: &mut Entry<T>, next: &Entry<T>, parties: Parties, groups: &Groups) -> bool {
+    fn join(&mut self, priority: u8, entry: &mut Entry<T>, next: &Entry<T>, tenants: Tenants, groups: &Groups) -> bool {
         let (Some(mut span), Some(next_span)) = (entry.cold_span(), next.cold_span()) else { return false };
-        let may_mix = |one: &Entry<T>| one.count < UNMIXED_RUN_MIN || one.party == PartyId::NOBODY;
-        let is_one_party = entry.party == next.party;
-        let are_alike = is_one_party || (parties == Parties::Mixed && may_mix(entry) && may_mix(next));
+        let may_mix = |one: &Entry<T>| one.count < UNMIXED_RUN_MIN || one.tenant == TenantId::NOBODY;
+        let is_one_tenant = entry.tenant == next.tenant;
+        let are_alike = is_one_tenant || (tenants == Tenants::Mixed && may_mix(entry) && may_mix(next));
         let is_joined = are_alike
             && entry.wanted == next.wanted
-            && span.join(&next_span, Likeness::for_len(self.len))
+            && span.join(&next_span, MergeKey::for_len(self.len))
             && !self.is_referred_to(priority, entry, groups)
             && !self.is_referred_to(priority, next, groups);
         if !is_joined {
             return false;
         }
-        if !is_one_party {
+        if !is_one_tenant {
             self.leave_share(entry);
             self.leave_share(next);
-            entry.party = PartyId::NOBODY;
+            entry.tenant = TenantId::NOBODY;
         }
-        *entry = Entry::stored(span, entry.wanted, entry.party);
+        *entry = Entry::stored(span, entry.wanted, entry.tenant);
         true
     }
 

@@ -1,7 +1,7 @@
 //! Occupancy of a queue: the amounts that count against its watermarks.
 
 use super::Terms;
-use crate::shares::{PartyId, Shares};
+use crate::shares::{Shares, TenantId};
 
 /// Messages and bytes of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct Usage {
     /// Amount of all users.
     pub total: u64,
     /// User with more than four fifths of the watermark.
-    pub greedy: PartyId,
+    pub greedy: TenantId,
     /// Amount of that user beyond these four fifths; 0 if there is no such user.
     pub excess: u64,
 }
@@ -29,17 +29,17 @@ impl Usage {
         Self { total, greedy, excess }
     }
 
-    /// Returns the amount that counts against a party: all but the excess of another one.
-    fn against(self, party: PartyId) -> u64 {
-        if party == self.greedy { self.total } else { self.total.saturating_sub(self.excess) }
+    /// Returns the amount that counts against a tenant: all but the excess of another one.
+    fn against(self, tenant: TenantId) -> u64 {
+        if tenant == self.greedy { self.total } else { self.total.saturating_sub(self.excess) }
     }
 }
 
 impl Occupancy {
     /// Returns true if there is room below the watermarks for `messages` messages of `cost` bytes together.
-    pub(super) fn admits(&self, terms: &Terms, party: PartyId, messages: usize, cost: usize) -> bool {
-        self.messages.against(party).saturating_add(messages as u64) <= terms.messages_max as u64
-            && self.bytes.against(party).saturating_add(cost as u64) <= terms.bytes_max
+    pub(super) fn admits(&self, terms: &Terms, tenant: TenantId, messages: usize, cost: usize) -> bool {
+        self.messages.against(tenant).saturating_add(messages as u64) <= terms.messages_max as u64
+            && self.bytes.against(tenant).saturating_add(cost as u64) <= terms.bytes_max
     }
 
     pub(super) const fn add(&mut self, cost: usize) {

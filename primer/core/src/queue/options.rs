@@ -1,6 +1,6 @@
 //! Options of a queue: its bounds and policies, and its role among replicas.
 
-use super::{Death, EndReason, Mode};
+use super::{DeadLetterReason, EndReason, Mode};
 
 /// Bounds and policies of a queue. [`Queue::set_terms`](super::Queue::set_terms) changes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Overflow {
         match self {
             Self::Reject => None,
             Self::DropOldest => Some(EndReason::Trimmed),
-            Self::DeadLetter => Some(EndReason::Dead(Death::Overflow)),
+            Self::DeadLetter => Some(EndReason::Dead(DeadLetterReason::Overflow)),
         }
     }
 }

@@ -4,7 +4,7 @@ use super::{Left, Position};
 
 /// Delivery state of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum DeliveryState {
     /// The message can be delivered.
     Ready,
     /// A consumer of some group has the message.
@@ -13,7 +13,7 @@ pub enum Standing {
     Waiting(u64),
 }
 
-impl Standing {
+impl DeliveryState {
     /// Returns the name of the state, as commands and browsed messages show it.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -35,5 +35,5 @@ pub struct Peeked<T> {
     /// The message, or its reference in the store.
     pub left: Left<T>,
     /// Delivery state of the message.
-    pub standing: Standing,
+    pub state: DeliveryState,
 }

@@ -6,7 +6,7 @@ use std::{collections::VecDeque, ops::Range};
 use super::{Content, Left, Position, Stub};
 use crate::{
     backlog::{Tolerance, span::Span},
-    shares::PartyId,
+    shares::TenantId,
 };
 
 /// Number of gaps kept in a list, in addition to one gap per message.
@@ -35,15 +35,15 @@ pub(super) struct Entry<T> {
     pub(super) cost: u32,
     /// Length in the store, in bytes.
     pub(super) len: u32,
-    pub(super) party: PartyId,
+    pub(super) tenant: TenantId,
     pub(super) place: Slot<T>,
 }
 
 impl<T> Entry<T> {
-    pub(super) const fn stored(span: Span, wanted: u64, party: PartyId) -> Self {
+    pub(super) const fn stored(span: Span, wanted: u64, tenant: TenantId) -> Self {
         let Stub { position, reference, len, cost, expires_at_ms, tolerance } = span.all;
         let place = Slot::Stored { reference, tolerance };
-        Self { position: position.0, count: span.count, expires_at_ms, wanted, cost, len, party, place }
+        Self { position: position.0, count: span.count, expires_at_ms, wanted, cost, len, tenant, place }
     }
 
     pub(super) const fn positions(&self) -> Range<u64> {
@@ -66,8 +66,8 @@ impl<T: Content> Entry<T> {
     pub(super) fn hot(position: u64, item: T) -> Self {
         let expires_at_ms = item.expires_at_ms();
         let cost = u32::try_from(item.cost()).unwrap_or(u32::MAX);
-        let party = item.party();
-        Self { position, count: 1, expires_at_ms, wanted: 0, cost, len: 0, party, place: Slot::Hot(item) }
+        let tenant = item.tenant();
+        Self { position, count: 1, expires_at_ms, wanted: 0, cost, len: 0, tenant, place: Slot::Hot(item) }
     }
 
     /// Returns the messages if the store has them.
@@ -119,7 +119,7 @@ impl<T> PriorityList<T> {
         let mut parts = Vec::new();
         for to in at.into_iter().take_while(|position| *position < end).chain([end]) {
             if from < to {
-                parts.push(Entry::stored(span.part(from..to), entry.wanted, entry.party));
+                parts.push(Entry::stored(span.part(from..to), entry.wanted, entry.tenant));
                 from = to;
             }
         }

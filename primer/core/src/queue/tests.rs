@@ -28,7 +28,7 @@ pub(super) struct Letter {
     cost: usize,
     expires_at_ms: u64,
     key: Option<u64>,
-    party: PartyId,
+    tenant: TenantId,
     is_void: Rc<Cell<bool>>,
     /// Reference in the store, once the message has been written.
     reference: Rc<Cell<Option<u64>>>,
@@ -50,8 +50,8 @@ impl Content for Letter {
     fn key(&self) -> Option<u64> {
         self.key
     }
-    fn party(&self) -> PartyId {
-        self.party
+    fn tenant(&self) -> TenantId {
+        self.tenant
     }
     fn is_void(&self) -> bool {
         self.is_void.get()
@@ -67,7 +67,7 @@ fn letter(id: u64) -> Letter {
         cost: 1,
         expires_at_ms: u64::MAX,
         key: None,
-        party: PartyId::NOBODY,
+        tenant: TenantId::NOBODY,
         is_void: Rc::default(),
         reference: Rc::default(),
     }

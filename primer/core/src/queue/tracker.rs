@@ -10,7 +10,7 @@ use super::{
     messages::{At, Messages},
     priority_list::{Entry, Slot},
 };
-use crate::{backlog::Span, shares::PartyId};
+use crate::{backlog::Span, shares::TenantId};
 
 /// Messages and groups of a queue.
 ///
@@ -48,7 +48,7 @@ impl<T: Content> Tracker<T> {
         priority: u8,
         due_ms: Option<u64>,
         span: Span,
-        party: PartyId,
+        tenant: TenantId,
         wants: impl Fn(GroupId) -> bool,
     ) -> bool {
         let positions = span.positions();
@@ -56,7 +56,7 @@ impl<T: Content> Tracker<T> {
             return false;
         }
         self.messages.skip_to(Position(positions.end));
-        let mut entry = Entry::stored(span, 0, party);
+        let mut entry = Entry::stored(span, 0, tenant);
         for slot in self.groups.slots() {
             if let Some(group) = self.groups.get_mut(slot)
                 && wants(GroupId(slot as u8))
@@ -284,12 +284,17 @@ impl<T: Content> Tracker<T> {
         }
     }
 
-    /// Ends the oldest messages of the lowest priority, of one party or of all. `excess` returns how many messages
+    /// Ends the oldest messages of the lowest priority, of one tenant or of all. `excess` returns how many messages
     /// of a given cost still have to go.
-    pub(super) fn trim(&mut self, fate: EndReason, party: Option<PartyId>, excess: impl Fn(&Messages<T>, u64) -> u64) {
+    pub(super) fn trim(
+        &mut self,
+        fate: EndReason,
+        tenant: Option<TenantId>,
+        excess: impl Fn(&Messages<T>, u64) -> u64,
+    ) {
         for list in (0..self.messages.lists.len()).rev() {
             let mut after = 0;
-            while let Some(entry) = self.next_trimmable(list, after, party) {
+            while let Some(entry) = self.next_trimmable(list, after, tenant) {
                 let each = u64::from(entry.cost).div_ceil(entry.count.into()).max(1);
                 let count = excess(&self.messages, each).min(entry.count.into());
                 if count == 0 {
@@ -301,10 +306,10 @@ impl<T: Content> Tracker<T> {
         }
     }
 
-    /// Returns the first entry of a list, at or after a position, that is not leased, of one party or of any.
-    fn next_trimmable(&self, list: usize, after: u64, party: Option<PartyId>) -> Option<&Entry<T>> {
+    /// Returns the first entry of a list, at or after a position, that is not leased, of one tenant or of any.
+    fn next_trimmable(&self, list: usize, after: u64, tenant: Option<TenantId>) -> Option<&Entry<T>> {
         let list = self.messages.lists.get(list)?;
         let mut behind = list.entries.range(list.index(after)..).filter(|entry| !entry.is_gone());
-        behind.find(|entry| party.is_none_or(|party| entry.party == party) && !self.is_leased(entry.position))
+        behind.find(|entry| tenant.is_none_or(|tenant| entry.tenant == tenant) && !self.is_leased(entry.position))
     }
 }

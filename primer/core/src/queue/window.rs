@@ -33,7 +33,7 @@ pub struct Credit {
 
 /// Message that is given to a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Loan {
+pub struct Assignment {
     /// Lease of the message. The leases of one window ascend.
     pub lease: LeaseId,
     /// Position in the queue, or offset in the log.
@@ -44,7 +44,7 @@ pub struct Loan {
 
 /// State of the rest of a group, which decides how a silent consumer is treated.
 #[derive(Debug, Clone, Copy)]
-pub struct Others {
+pub struct OtherConsumers {
     /// True if the group has another consumer.
     pub has_consumers: bool,
     /// True if messages wait for a consumer.
@@ -53,7 +53,7 @@ pub struct Others {
 
 #[derive(Debug)]
 struct Held {
-    loan: Loan,
+    assignment: Assignment,
     given_ms: u64,
     /// Number of messages in the window just after the delivery.
     held_then: u32,
@@ -89,7 +89,7 @@ pub struct Window {
     silences: u32,
     /// Last message that the consumer has lost by its silence. Until it answers for this one or a later one, it may be
     /// busy with messages that it no longer holds.
-    overdue: Option<Loan>,
+    overdue: Option<Assignment>,
     /// True if the consumer has answered for some lost messages, and so is slow and will reach `overdue` too.
     answers_late: bool,
 }
@@ -118,13 +118,16 @@ impl Window {
 
     /// Gives a message to the consumer. With `is_isolated`, the consumer has to hold nothing else until the answer.
     /// Returns false if the consumer holds other messages, and then gives no more until the window is empty.
-    pub fn lend(&mut self, now_ms: u64, loan: Loan, is_isolated: bool) -> bool {
-        assert!(self.held.back().is_none_or(|last| last.loan.lease < loan.lease), "the leases of a window ascend");
+    pub fn assign(&mut self, now_ms: u64, assignment: Assignment, is_isolated: bool) -> bool {
+        assert!(
+            self.held.back().is_none_or(|last| last.assignment.lease < assignment.lease),
+            "the leases of a window ascend"
+        );
         if is_isolated && !self.held.is_empty() {
             self.pause = Some(Pause::Draining);
             return false;
         }
-        self.held.push_back(Held { loan, given_ms: now_ms, held_then: self.len() + 1, extended_ms: 0 });
+        self.held.push_back(Held { assignment, given_ms: now_ms, held_then: self.len() + 1, extended_ms: 0 });
         if is_isolated {
             self.pause = Some(Pause::Isolating);
         }
@@ -140,7 +143,7 @@ impl Window {
     }
 
     /// Ends a lease with the consumer's verdict. Returns `None` if the lease is over.
-    pub fn answer(&mut self, now_ms: u64, lease: LeaseId, verdict: Verdict) -> Option<Loan> {
+    pub fn answer(&mut self, now_ms: u64, lease: LeaseId, verdict: Verdict) -> Option<Assignment> {
         self.hear(now_ms, |overdue| overdue.lease <= lease);
         let index = self.index_of(lease)?;
         let held = self.held.remove(index)?;
@@ -151,7 +154,7 @@ impl Window {
         if index == 0 {
             self.start_lease(now_ms);
         }
-        Some(held.loan)
+        Some(held.assignment)
     }
 
     /// Lets a lease last `lease_ms` from now, or at least the usual time. Returns false if the lease is over.
@@ -171,7 +174,7 @@ impl Window {
 
     /// Notes a sign of life. `has_reached` tells whether the consumer is through with the last message that it has lost
     /// by a silence. Until then the consumer gets no more, because each message would wait behind the lost ones.
-    pub fn hear(&mut self, now_ms: u64, has_reached: impl FnOnce(&Loan) -> bool) {
+    pub fn hear(&mut self, now_ms: u64, has_reached: impl FnOnce(&Assignment) -> bool) {
         let Some(overdue) = &self.overdue else { return };
         self.silences = 0;
         if has_reached(overdue) {
@@ -188,7 +191,7 @@ impl Window {
     }
 
     /// Ends the oldest lease or the rest, if the time is up. Returns the messages that the consumer loses.
-    pub fn expire(&mut self, now_ms: u64, others: Others) -> Vec<(Loan, Verdict)> {
+    pub fn expire(&mut self, now_ms: u64, others: OtherConsumers) -> Vec<(Assignment, Verdict)> {
         if now_ms < self.deadline_ms {
             return Vec::new();
         }
@@ -196,13 +199,13 @@ impl Window {
         if self.held.is_empty() || works_on_others {
             let oldest = self.held.pop_front();
             self.start_lease(now_ms);
-            return oldest.map(|held| (held.loan, Verdict::Nack { delay_ms: None })).into_iter().collect();
+            return oldest.map(|held| (held.assignment, Verdict::Nack { delay_ms: None })).into_iter().collect();
         }
         self.on_silence(now_ms, others)
     }
 
     /// Takes all messages from a consumer that has ended without a word.
-    pub fn close(mut self) -> Vec<(Loan, Verdict)> {
+    pub fn close(mut self) -> Vec<(Assignment, Verdict)> {
         let verdict = if self.has_culprit() { Verdict::Crash } else { Verdict::Abandon };
         self.take_all(verdict)
     }
@@ -244,8 +247,8 @@ impl Window {
     }
 
     /// Returns the messages that the consumer holds, oldest first.
-    pub fn loans(&self) -> impl Iterator<Item = Loan> {
-        self.held.iter().map(|held| held.loan)
+    pub fn assignments(&self) -> impl Iterator<Item = Assignment> {
+        self.held.iter().map(|held| held.assignment)
     }
 
     /// Returns true while the consumer gets nothing because it was silent.
@@ -261,10 +264,10 @@ impl Window {
     }
 
     fn index_of(&self, lease: LeaseId) -> Option<usize> {
-        if self.held.front()?.loan.lease == lease {
+        if self.held.front()?.assignment.lease == lease {
             return Some(0);
         }
-        self.held.binary_search_by_key(&lease, |held| held.loan.lease).ok()
+        self.held.binary_search_by_key(&lease, |held| held.assignment.lease).ok()
     }
 
     /// Starts the lease of the oldest message. Without messages, there is no reason left for a pause.
@@ -304,7 +307,7 @@ impl Window {
         let Some(only) = self.held.front().filter(|_| self.held.len() == 1) else { return false };
         // A consumer that was silent before may still be busy with an earlier message. Its silence then says nothing
         // against a message that has never failed.
-        let attempts = only.loan.attempts;
+        let attempts = only.assignment.attempts;
         self.overdue.is_none() || attempts.failed > 0 || attempts.is_out_of_excuses()
     }
 
@@ -312,11 +315,11 @@ impl Window {
     ///
     /// The consumer may hang, or may have dropped a message and wait for the next. So a single message follows now
     /// and then, at doubling intervals.
-    fn on_silence(&mut self, now_ms: u64, others: Others) -> Vec<(Loan, Verdict)> {
+    fn on_silence(&mut self, now_ms: u64, others: OtherConsumers) -> Vec<(Assignment, Verdict)> {
         let lease_ms = self.credit.lease_ms.unwrap_or(0);
         let has_culprit = self.has_culprit();
         let rest_leases = if self.answers_late { REST_LEASES_MAX } else { 2_u64.saturating_pow(self.silences) };
-        self.overdue = self.held.back().map(|held| held.loan);
+        self.overdue = self.held.back().map(|held| held.assignment);
         self.silences += 1;
         self.size = 1;
         let gives_up = self.silences >= SILENCES_MAX;
@@ -340,7 +343,7 @@ impl Window {
         self.deadline_ms = now_ms.saturating_add(self.credit.lease_ms.unwrap_or(0).saturating_mul(leases));
     }
 
-    fn take_all(&mut self, verdict: Verdict) -> Vec<(Loan, Verdict)> {
-        self.held.drain(..).map(|held| (held.loan, verdict)).collect()
+    fn take_all(&mut self, verdict: Verdict) -> Vec<(Assignment, Verdict)> {
+        self.held.drain(..).map(|held| (held.assignment, verdict)).collect()
     }
 }

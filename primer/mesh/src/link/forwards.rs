@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use primer_core::shares::{PartyId, Shares};
+use primer_core::shares::{Shares, TenantId};
 
 use crate::{
     id::NodeId,
@@ -48,7 +48,7 @@ impl From<Answer> for Reply {
 /// (MQTT 5.0, 2.4).
 pub const NO_MEMBERS: u8 = 0x10;
 
-/// Refusal of a message because [`OUTGOING_BYTES_MAX`] bytes, or its party's share of them, wait for the receiver:
+/// Refusal of a message because [`OUTGOING_BYTES_MAX`] bytes, or its tenant's share of them, wait for the receiver:
 /// "Quota exceeded" (MQTT 5.0, 2.4).
 pub const QUOTA_EXCEEDED: u8 = 0x97;
 
@@ -85,7 +85,7 @@ pub struct Parcel<C> {
     /// True if the message is accepted up to twice [`OUTGOING_BYTES_MAX`], so that publishers do not crowd it out.
     pub may_use_reserve: bool,
     /// User in whose share of [`OUTGOING_BYTES_MAX`] the message counts.
-    pub party: PartyId,
+    pub tenant: TenantId,
 }
 
 impl<C> Parcel<C> {
@@ -100,7 +100,7 @@ impl<C> Parcel<C> {
             tried: Vec::new(),
             refusal: None,
             may_use_reserve: false,
-            party: PartyId::NOBODY,
+            tenant: TenantId::NOBODY,
         }
     }
 
@@ -139,23 +139,23 @@ impl<C: Clone> Outgoing<C> {
         self.last
     }
 
-    /// Returns false if [`OUTGOING_BYTES_MAX`] bytes are waiting, or if a party has its share of them.
+    /// Returns false if [`OUTGOING_BYTES_MAX`] bytes are waiting, or if a tenant has its share of them.
     #[must_use]
-    pub fn has_room_for(&self, party: PartyId) -> bool {
+    pub fn has_room_for(&self, tenant: TenantId) -> bool {
         let free = OUTGOING_BYTES_MAX.saturating_sub(self.bytes);
-        free > 0 && !self.shares.is_exceeded(party, free)
+        free > 0 && !self.shares.is_exceeded(tenant, free)
     }
 
     /// Adds a message. Returns `None` unless the list [has room](Self::has_room_for).
     pub fn push(&mut self, parcel: Parcel<C>) -> Option<Forward<C>> {
         let fits_in_reserve = parcel.may_use_reserve && self.bytes < 2 * OUTGOING_BYTES_MAX;
-        if !self.has_room_for(parcel.party) && !fits_in_reserve {
+        if !self.has_room_for(parcel.tenant) && !fits_in_reserve {
             return None;
         }
         let after = self.waiting.back().map_or(0, |(number, _)| *number);
         self.last += 1;
         self.bytes += parcel.charge();
-        self.shares.add(parcel.party, parcel.charge());
+        self.shares.add(parcel.tenant, parcel.charge());
         let number = self.last;
         let audience = parcel.audience.clone();
         let content = parcel.content.clone();
@@ -185,7 +185,7 @@ impl<C: Clone> Outgoing<C> {
     pub fn answered(&mut self, number: u64) -> Option<Parcel<C>> {
         let (_, parcel) = self.waiting.remove(self.place(number)?)?;
         self.bytes -= parcel.charge();
-        self.shares.remove(parcel.party, parcel.charge());
+        self.shares.remove(parcel.tenant, parcel.charge());
         Some(parcel)
     }
 
@@ -196,7 +196,7 @@ impl<C: Clone> Outgoing<C> {
         parcel.audience.groups = groups;
         let freed = before - parcel.charge();
         self.bytes -= freed;
-        self.shares.remove(parcel.party, freed);
+        self.shares.remove(parcel.tenant, freed);
         if parcel.audience.groups.is_empty() && !parcel.audience.has_subscribers {
             self.answered(number);
         }

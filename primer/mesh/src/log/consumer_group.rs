@@ -5,16 +5,16 @@
 //! the log is out of reach, a replica dispatches for its own consumers, with the records of its outbox, and commits
 //! nothing (see [`provisional`]).
 //!
-//! The host's turn is: [`handle_pull`](Dispatching::handle_pull) and [`offer`](Dispatching::offer) for all inputs,
-//! [`expire`](Dispatching::expire), the move of the [dead letters](Dispatching::dead),
-//! [`dispatch`](Dispatching::dispatch), [`publish`](Dispatching::publish), the commit that the dispatch asks for, and
-//! [`answer`](Dispatching::answer).
+//! The host's turn is: [`handle_pull`](GroupDispatcher::handle_pull) and [`offer`](GroupDispatcher::offer) for all
+//! inputs, [`expire`](GroupDispatcher::expire), the move of the [dead letters](GroupDispatcher::dead),
+//! [`dispatch`](GroupDispatcher::dispatch), [`publish`](GroupDispatcher::publish), the commit that the dispatch asks
+//! for, and [`answer`](GroupDispatcher::answer).
 
 use primer_core::queue::Credit;
 
 use super::{
     GROUP, LocalLog, Past,
-    dispatcher::{Death, Dispatched, Dispatcher},
+    dispatcher::{DeadRecordReason, Dispatched, Dispatcher},
     encoded::{self, Row},
     limits::{BEAT_MS, GROUP_IDLE_MS, GROUPS_MAX, TICK_MS},
     provisional::{self, ProvisionalGroup},
@@ -28,7 +28,7 @@ const SEPARATOR: char = '+';
 
 /// Dispatcher of one group with its waiting consumers. `A` stands for the receiver of an answer.
 #[derive(Debug)]
-pub struct Dispatching<A> {
+pub struct GroupDispatcher<A> {
     /// Name and filter of the group.
     group: String,
     dispatcher: Dispatcher<Dispatch>,
@@ -83,12 +83,12 @@ pub enum Source {
 pub struct Round {
     hands: Vec<Vec<Dispatched<Dispatch>>>,
     /// Work before the delivery.
-    pub keeping: Keeping,
+    pub save: ProgressSave,
 }
 
 /// State of a group's progress after a dispatch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Keeping {
+pub enum ProgressSave {
     /// No verdict waits for a commit.
     Kept,
     /// A later turn commits the progress.
@@ -97,7 +97,7 @@ pub enum Keeping {
     Commit(Put),
 }
 
-impl<A> Dispatching<A> {
+impl<A> GroupDispatcher<A> {
     /// Begins to dispatch a group at the head, from its [committed entry](LocalLog::group_entry). `writer` is random.
     #[must_use]
     pub fn at_head(log: &LocalLog, group: &str, entry: Bytes, writer: u64) -> Self {
@@ -125,13 +125,13 @@ impl<A> Dispatching<A> {
         // The head may be dispatching all records of the log on the other side of a cut.
         let writer = random();
         let progress = Progress { writer, horizon: log.committed.offset, ..progress };
-        let dispatching = Self::new(log, group, progress.clone(), ProgressStore::Memory { writer });
+        let dispatcher = Self::new(log, group, progress.clone(), ProgressStore::Memory { writer });
         let last = log.provisional.groups.remove(group);
         let has_overtaken = last.as_ref().is_some_and(|last| last.has_overtaken);
         let earlier = last.and_then(ProvisionalGroup::into_earlier);
         let new = ProvisionalGroup { base: log.committed, progress, earlier, has_overtaken };
         log.provisional.groups.insert(group.to_owned(), new);
-        Some(dispatching)
+        Some(dispatcher)
     }
 
     fn new(log: &LocalLog, group: &str, progress: Progress, store: ProgressStore) -> Self {
@@ -238,7 +238,7 @@ impl<A> Dispatching<A> {
         }
         let (hands, must_commit) = self.dispatcher.dispatch(now_ms, &consumers);
         let is_urgent = must_commit || self.dispatcher.consumers() == 0 || is_flushing;
-        Round { hands, keeping: self.keep_progress(now_ms, is_urgent) }
+        Round { hands, save: self.keep_progress(now_ms, is_urgent) }
     }
 
     /// Returns the answers of a round whose progress is kept. Consumers without records wait a while longer.
@@ -319,7 +319,7 @@ impl<A> Dispatching<A> {
     }
 
     /// Returns the records that have to move to the dead letters now, each with its number of failed deliveries.
-    pub fn dead(&self, now_ms: u64) -> impl Iterator<Item = (&Dispatch, &Death, u32)> {
+    pub fn dead(&self, now_ms: u64) -> impl Iterator<Item = (&Dispatch, &DeadRecordReason, u32)> {
         self.dispatcher.dead().filter(move |_| now_ms >= self.bury_at_ms)
     }
 
@@ -351,18 +351,18 @@ impl<A> Dispatching<A> {
         }
     }
 
-    fn keep_progress(&mut self, now_ms: u64, is_urgent: bool) -> Keeping {
-        let ProgressStore::Log(committed) = &mut self.store else { return Keeping::Kept };
+    fn keep_progress(&mut self, now_ms: u64, is_urgent: bool) -> ProgressSave {
+        let ProgressStore::Log(committed) = &mut self.store else { return ProgressSave::Kept };
         if !is_urgent && now_ms < self.commit_at_ms {
-            return Keeping::Deferred;
+            return ProgressSave::Deferred;
         }
         let entry = Entry::of(format!("{GROUP}{}", self.group), &self.dispatcher.progress());
         if entry.value == *committed {
-            return Keeping::Kept;
+            return ProgressSave::Kept;
         }
         self.commit_at_ms = now_ms + BEAT_MS;
         let expected = Some(std::mem::replace(committed, entry.value.clone()));
-        Keeping::Commit(Put { entry, expected })
+        ProgressSave::Commit(Put { entry, expected })
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use primer_core::queue::{Attempts, Credit, LeaseId, Loan, Others, Verdict, Window};
+use primer_core::queue::{Assignment, Attempts, Credit, LeaseId, OtherConsumers, Verdict, Window};
 
 use super::{
     limits::{CONSUMER_SILENT_MS, DISPATCH_BYTES, HORIZON, WINDOW_BYTES_MAX, WINDOW_RECORDS_MAX},
@@ -31,7 +31,7 @@ pub struct Dispatcher<T> {
     bytes: usize,
     members: BTreeMap<u64, Member>,
     /// Records of the window that wait for their move to the dead letters.
-    dead: BTreeMap<u64, Death>,
+    dead: BTreeMap<u64, DeadRecordReason>,
     deliveries_max: u32,
     next_lease: u64,
 }
@@ -49,7 +49,7 @@ pub struct Dispatched<T> {
 
 /// Reason why a record goes to the dead letters.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Death {
+pub enum DeadRecordReason {
     /// A consumer has rejected the record, with a reason in words or without.
     Rejected(Option<String>),
     /// The record has failed too often.
@@ -160,8 +160,8 @@ impl<T: Clone> Dispatcher<T> {
 
     /// Removes a consumer that has answered all records that it has seen. The others were still on their way.
     pub fn leave(&mut self, now_ms: u64, consumer: u64) {
-        for loan in self.remove_member(consumer).iter().flat_map(Window::loans) {
-            self.end_loan(now_ms, loan.position, Verdict::Release, None);
+        for assignment in self.remove_member(consumer).iter().flat_map(Window::assignments) {
+            self.end_assignment(now_ms, assignment.position, Verdict::Release, None);
         }
     }
 
@@ -172,12 +172,13 @@ impl<T: Clone> Dispatcher<T> {
         for consumer in silent.map(|(consumer, _)| *consumer).collect::<Vec<_>>() {
             lost.extend(self.remove_member(consumer).into_iter().flat_map(Window::close));
         }
-        let others = Others { has_consumers: self.members.len() > 1, has_messages: self.window.len() > self.held() };
+        let others =
+            OtherConsumers { has_consumers: self.members.len() > 1, has_messages: self.window.len() > self.held() };
         for member in self.members.values_mut() {
             lost.extend(member.window.expire(now_ms, others));
         }
-        for (loan, verdict) in lost {
-            self.end_loan(now_ms, loan.position, verdict, None);
+        for (assignment, verdict) in lost {
+            self.end_assignment(now_ms, assignment.position, verdict, None);
         }
     }
 
@@ -185,7 +186,7 @@ impl<T: Clone> Dispatcher<T> {
     /// too, because the record was handled.
     pub fn settle(&mut self, now_ms: u64, consumer: u64, offset: u64, verdict: Verdict, why: Option<String>) {
         if self.take_back(now_ms, consumer, offset, verdict) {
-            self.end_loan(now_ms, offset, verdict, why);
+            self.end_assignment(now_ms, offset, verdict, why);
         } else if verdict == Verdict::Ack {
             self.acknowledge(now_ms, offset);
         }
@@ -197,7 +198,7 @@ impl<T: Clone> Dispatcher<T> {
             return;
         }
         if self.progress.is_at_most_once {
-            self.dead.insert(offset, Death::Declined);
+            self.dead.insert(offset, DeadRecordReason::Declined);
         } else if let Some(slot) = self.window.get_mut(&offset) {
             slot.declined_by.push(consumer);
         }
@@ -247,14 +248,15 @@ impl<T: Clone> Dispatcher<T> {
             if waits_for_key || slot.holder.is_some() || now_ms < slot.due_ms || self.dead.contains_key(offset) {
                 continue;
             }
-            let loan = Loan { lease: LeaseId(self.next_lease), position: *offset, attempts: slot.attempts };
+            let assignment = Assignment { lease: LeaseId(self.next_lease), position: *offset, attempts: slot.attempts };
             let is_isolated = slot.attempts.is_suspect() && self.deliveries_max > 0;
-            let Some(mut turn) = lend(&mut self.members, &mut turns, now_ms, loan, is_isolated, &slot.declined_by)
+            let Some(mut turn) =
+                assign(&mut self.members, &mut turns, now_ms, assignment, is_isolated, &slot.declined_by)
             else {
                 continue;
             };
             self.next_lease += 1;
-            slot.holder = Some((turn.consumer, loan.lease));
+            slot.holder = Some((turn.consumer, assignment.lease));
             let is_doubtful = *offset < self.doubtful_below;
             hands[turn.index].push(Dispatched { record: slot.record.clone(), attempts: slot.attempts, is_doubtful });
             dispatched.push(*offset);
@@ -297,10 +299,10 @@ impl<T: Clone> Dispatcher<T> {
 
     /// Returns the records that have to move to the dead letters, each with its number of failed deliveries. The host
     /// [acknowledges](Self::acknowledge) a record after its move.
-    pub fn dead(&self) -> impl Iterator<Item = (&T, &Death, u32)> {
-        self.dead.iter().filter_map(|(offset, death)| {
+    pub fn dead(&self) -> impl Iterator<Item = (&T, &DeadRecordReason, u32)> {
+        self.dead.iter().filter_map(|(offset, cause)| {
             let slot = self.window.get(offset)?;
-            Some((&slot.record, death, slot.attempts.failed))
+            Some((&slot.record, cause, slot.attempts.failed))
         })
     }
 
@@ -356,16 +358,16 @@ impl<T: Clone> Dispatcher<T> {
     }
 
     /// Finishes a record that has left a consumer's window, gives it up, or schedules its next delivery.
-    fn end_loan(&mut self, now_ms: u64, offset: u64, verdict: Verdict, why: Option<String>) {
+    fn end_assignment(&mut self, now_ms: u64, offset: u64, verdict: Verdict, why: Option<String>) {
         let Some(slot) = self.window.get_mut(&offset) else { return };
         slot.holder = None;
         slot.attempts = slot.attempts.after(verdict);
         if verdict == Verdict::Reject {
-            self.dead.insert(offset, Death::Rejected(why));
+            self.dead.insert(offset, DeadRecordReason::Rejected(why));
         } else if verdict == Verdict::Ack || self.progress.is_at_most_once {
             self.acknowledge(now_ms, offset);
         } else if slot.attempts.is_used_up(self.deliveries_max) {
-            self.dead.insert(offset, Death::Deliveries);
+            self.dead.insert(offset, DeadRecordReason::Deliveries);
         } else if let Verdict::Nack { delay_ms } = verdict {
             slot.due_ms = now_ms.saturating_add(delay_ms.unwrap_or_else(|| slot.attempts.backoff_ms()));
         }
@@ -379,7 +381,7 @@ impl<T: Clone> Dispatcher<T> {
             return;
         }
         let declined = self.window.iter().filter(|(_, slot)| slot.declined_by.len() == self.members.len());
-        self.dead.extend(declined.map(|(offset, _)| (*offset, Death::Declined)));
+        self.dead.extend(declined.map(|(offset, _)| (*offset, DeadRecordReason::Declined)));
     }
 
     fn finish(&mut self, offset: u64) {
@@ -395,18 +397,18 @@ impl<T: Clone> Dispatcher<T> {
 
 /// Gives a record to the first consumer in turn that takes it, and returns this turn. Consumers without room lose their
 /// turns.
-fn lend(
+fn assign(
     members: &mut BTreeMap<u64, Member>,
     turns: &mut VecDeque<Turn>,
     now_ms: u64,
-    loan: Loan,
+    assignment: Assignment,
     is_isolated: bool,
     declined_by: &[u64],
 ) -> Option<Turn> {
     loop {
         let turn = turns.remove(turns.iter().position(|turn| !declined_by.contains(&turn.consumer))?)?;
         let window = members.get_mut(&turn.consumer).map(|member| &mut member.window);
-        if !window.is_some_and(|window| window.free() > 0 && window.lend(now_ms, loan, is_isolated)) {
+        if !window.is_some_and(|window| window.free() > 0 && window.assign(now_ms, assignment, is_isolated)) {
             continue;
         }
         if is_isolated {

@@ -25,7 +25,7 @@ use crate::{
 
 /// Cluster of a node at one moment.
 #[derive(Debug, Clone, Copy)]
-pub struct Surroundings<'s> {
+pub struct ClusterSnapshot<'s> {
     /// The members, the local node first.
     pub members: &'s [ObservedMember],
     /// Those of them that are silent, and within their grace period.
@@ -144,7 +144,7 @@ impl Incarnations {
     pub fn look(
         &mut self,
         now_ms: u64,
-        cluster: Option<Surroundings<'_>>,
+        cluster: Option<ClusterSnapshot<'_>>,
         is_removed: impl Fn(NodeId) -> bool,
     ) -> Reach {
         let alone = [ObservedMember { is_steady: true, ..ObservedMember::default() }];

@@ -9,7 +9,7 @@ use super::{
     limits::{BLOCK_BYTES, BLOCKED_MS, OVERTAKE_MS, RECORD_OVERHEAD_BYTES, REJOIN_PATIENCE_MS},
     provisional::{Provisional, ProvisionalGroup},
     query::{GroupStatus, Page, Span, Status, fault},
-    replica::Replica,
+    replica::LogReplica,
     wire::{Batch, Bytes, Incarnation, Layout, Mark, Message as _},
 };
 use crate::limits::LOST_MS;
@@ -120,7 +120,7 @@ impl LocalLog {
     }
 
     /// Takes over the state of the replica. Returns true if readers have to look again.
-    pub fn follow(&mut self, replica: &Replica, own: Incarnation) -> bool {
+    pub fn follow(&mut self, replica: &LogReplica, own: Incarnation) -> bool {
         self.last = replica.end();
         self.provisional.follow(replica);
         self.has_caught_up |= replica.end() == replica.committed();
@@ -145,7 +145,7 @@ impl LocalLog {
     }
 
     /// Notices the beginning and the end of an outage.
-    pub fn check_reach(&mut self, now_ms: u64, replica: &Replica, reach: &Reach) {
+    pub fn check_reach(&mut self, now_ms: u64, replica: &LogReplica, reach: &Reach) {
         let chain = &replica.layout().chain;
         self.is_cut_off = chain.iter().all(|incarnation| reach.view.get(*incarnation).is_none());
         let is_whole = chain.iter().all(|incarnation| reach.view.get(*incarnation).is_some())

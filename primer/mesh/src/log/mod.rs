@@ -1,6 +1,6 @@
 //! Replicated logs. The rules V1 to V6 and R1 to R10 are explained in `docs/internals/log-proof.md`.
 //!
-//! The [`Register`] agrees on the directory, which names the chain of each log. A [`Replica`] keeps the batches that
+//! The [`Register`] agrees on the directory, which names the chain of each log. A [`LogReplica`] keeps the batches that
 //! are not committed yet. [`LogNode`] combines both for one node. The committed records are in a
 //! [`LocalLog`], or in the files of the host. Reading, dispatching and retention work on those.
 
@@ -33,11 +33,11 @@ pub use self::{
     directory::Amendment,
     entries::{Entries, GAP, GROUP, TRIM},
     generations::Generations,
-    incarnations::{Incarnations, Reach, Surroundings},
+    incarnations::{ClusterSnapshot, Incarnations, Reach},
     local_log::{Divergence, LocalLog, Past},
     node::{LogNode, Writes},
     paxos::Register,
     placement::{LogPeer, LogView},
-    replica::{Admitted, Rejection, Replica, ReplicaWrite, StoredReplica},
+    replica::{Admitted, LogReplica, Rejection, ReplicaWrite, StoredReplica},
 };
 pub use crate::membership::LogMember;

@@ -15,15 +15,15 @@ use super::{
     limits::{AMENDMENT_MS, FORCED_OFFSET_STEP, PROPOSAL_PAUSE_MS, RESEND_MS},
     paxos::Register,
     placement::{LogPeer, LogView},
-    replica::{Replica, ReplicaWrite, StoredReplica},
-    wire::{Batch, Directory, Incarnation, Layout, LogId, Packet, Rank, Standing, Vote, Voter},
+    replica::{LogReplica, ReplicaWrite, StoredReplica},
+    wire::{Batch, Directory, HardState, Incarnation, Layout, LogId, Packet, Rank, Vote, Voter},
 };
 
 /// Changes of the durable state.
 #[derive(Debug, Default)]
 pub struct Writes {
-    /// New standing.
-    pub standing: Option<Standing>,
+    /// New hard state.
+    pub hard_state: Option<HardState>,
     /// Changes of replicas.
     pub replicas: Vec<ReplicaWrite>,
     /// Logs that were deleted.
@@ -36,7 +36,7 @@ pub struct LogNode {
     own: Incarnation,
     register: Register,
     orphans: Vec<Layout>,
-    replicas: BTreeMap<LogId, Replica>,
+    replicas: BTreeMap<LogId, LogReplica>,
     view: LogView,
     /// Rank and voters of the last directory that the replicas have carried out.
     applied: (Rank, Vec<Incarnation>),
@@ -51,7 +51,7 @@ pub struct LogNode {
     packets: BTreeMap<Incarnation, Packet>,
     /// Logs that had an input in this turn.
     touched: BTreeSet<LogId>,
-    has_new_standing: bool,
+    has_new_hard_state: bool,
     deleted: Vec<LogId>,
 }
 
@@ -62,14 +62,14 @@ impl LogNode {
         now_ms: u64,
         own: Incarnation,
         start: u64,
-        standing: Standing,
+        hard_state: HardState,
         stored: BTreeMap<LogId, StoredReplica>,
     ) -> Self {
         let mut node = Self {
             own,
-            register: Register::new(own, start, standing.voter),
-            orphans: standing.orphans,
-            replicas: stored.into_iter().map(|(id, one)| (id, Replica::new(own, one))).collect(),
+            register: Register::new(own, start, hard_state.voter),
+            orphans: hard_state.orphans,
+            replicas: stored.into_iter().map(|(id, one)| (id, LogReplica::new(own, one))).collect(),
             view: LogView::default(),
             applied: Default::default(),
             amendments: Vec::new(),
@@ -79,11 +79,11 @@ impl LogNode {
             ask_at_ms: BTreeMap::new(),
             packets: BTreeMap::new(),
             touched: BTreeSet::new(),
-            has_new_standing: false,
+            has_new_hard_state: false,
             deleted: Vec::new(),
         };
         node.apply(now_ms);
-        node.has_new_standing = false;
+        node.has_new_hard_state = false;
         node
     }
 
@@ -105,7 +105,7 @@ impl LogNode {
         self.register = Register::new(self.own, start, Voter { decided, ..Voter::default() });
         self.amendments.clear();
         self.ask_at_ms.clear();
-        self.has_new_standing = true;
+        self.has_new_hard_state = true;
     }
 
     /// Empties a replica that is in no chain, because its history may differ from that of the log.
@@ -121,10 +121,10 @@ impl LogNode {
         let end = held.last().map_or(0, |last| last.end);
         layout.epoch = (end / FORCED_OFFSET_STEP) << 32;
         layout.close(None, vec![self.own]);
-        self.replicas.insert(layout.id, Replica::of_records(self.own, held));
+        self.replicas.insert(layout.id, LogReplica::of_records(self.own, held));
         self.touched.insert(layout.id);
         self.orphans.push(layout);
-        self.has_new_standing = true;
+        self.has_new_hard_state = true;
     }
 
     /// Begins a directory with this node as its voter, unless the node knows one.
@@ -163,11 +163,11 @@ impl LogNode {
             let mut replicas = directory.logs.iter().flat_map(|layout| &layout.chain);
             return *first == self.own && replicas.all(|one| has_ended(one) || self.view.get(*one).is_some());
         }
-        let has_no_other = |replica: &Replica| {
+        let has_no_other = |replica: &LogReplica| {
             replica.layout.chain.iter().all(|incarnation| *incarnation == self.own || has_ended(incarnation))
         };
         // The empty box that has replaced the voter must not take the vote as well.
-        let has_taken_part = |replica: &Replica| replica.is_member() || replica.committed().index > 0;
+        let has_taken_part = |replica: &LogReplica| replica.is_member() || replica.committed().index > 0;
         self.replicas.values().all(has_no_other)
             && (self.replicas.is_empty() || self.replicas.values().any(has_taken_part))
     }
@@ -217,7 +217,7 @@ impl LogNode {
     }
 
     /// Returns a replica for a request.
-    pub fn replica_mut(&mut self, log: LogId) -> Option<&mut Replica> {
+    pub fn replica_mut(&mut self, log: LogId) -> Option<&mut LogReplica> {
         self.touched.insert(log);
         self.replicas.get_mut(&log)
     }
@@ -231,7 +231,7 @@ impl LogNode {
 
     /// Takes the news that the disk holds up the last writes, so that other nodes treat this one as failed.
     pub fn handle_stuck_disk(&mut self) {
-        self.replicas.values_mut().for_each(Replica::handle_stuck_disk);
+        self.replicas.values_mut().for_each(LogReplica::handle_stuck_disk);
     }
 
     /// Begins the rolls and the decisions that are due.
@@ -275,10 +275,10 @@ impl LogNode {
 
     /// Returns the changes of the durable state.
     pub fn take_writes(&mut self) -> Writes {
-        let standing = std::mem::take(&mut self.has_new_standing)
-            .then(|| Standing { voter: self.register.voter().clone(), orphans: self.orphans.clone() });
+        let hard_state = std::mem::take(&mut self.has_new_hard_state)
+            .then(|| HardState { voter: self.register.voter().clone(), orphans: self.orphans.clone() });
         let replicas = self.touched.iter().filter_map(|id| self.replicas.get_mut(id)?.take_write(*id)).collect();
-        Writes { standing, replicas, deleted: std::mem::take(&mut self.deleted) }
+        Writes { hard_state, replicas, deleted: std::mem::take(&mut self.deleted) }
     }
 
     /// Returns the packets to send, now that all writes are durable.
@@ -328,7 +328,7 @@ impl LogNode {
 
     /// Returns a replica.
     #[must_use]
-    pub fn replica(&self, log: LogId) -> Option<&Replica> {
+    pub fn replica(&self, log: LogId) -> Option<&LogReplica> {
         self.replicas.get(&log)
     }
 
@@ -361,7 +361,7 @@ impl LogNode {
 
     fn vote(&mut self, now_ms: u64, mut votes: VecDeque<(Incarnation, Vote)>) {
         while let Some((from, vote)) = votes.pop_front() {
-            self.has_new_standing |= !vote.is_answer;
+            self.has_new_hard_state |= !vote.is_answer;
             let next = self.register.handle(from, vote);
             votes.extend(self.address(next));
         }
@@ -389,7 +389,7 @@ impl LogNode {
         let (rank, voters) = std::mem::replace(&mut self.applied, (directory.rank, directory.voters.clone()));
         let is_successor = (rank.origin, rank.era) == (directory.rank.origin, directory.rank.era);
         let was_doubted = rank.version == 0; // see `doubt_directory`
-        self.has_new_standing = true;
+        self.has_new_hard_state = true;
         self.propose_at_ms = 0;
         self.attempts = 0;
         self.ask_at_ms.clear();
@@ -427,7 +427,7 @@ impl LogNode {
         self.orphans.retain(|orphan| !listed.contains(&orphan.id));
         for layout in &directory.logs {
             let replica =
-                self.replicas.entry(layout.id).or_insert_with(|| Replica::new(self.own, StoredReplica::default()));
+                self.replicas.entry(layout.id).or_insert_with(|| LogReplica::new(self.own, StoredReplica::default()));
             replica.adopt(now_ms, layout);
         }
         self.touched.extend(listed);

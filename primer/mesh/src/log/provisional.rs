@@ -20,7 +20,7 @@ use primer_core::queue::Position;
 use super::{
     encoded::{self, Row},
     query::{ProvisionalOnly, ProvisionalPlace},
-    replica::Replica,
+    replica::LogReplica,
     wire::{Append, Batch, Bytes, Mark, Message as _, Progress},
 };
 
@@ -172,7 +172,7 @@ impl Provisional {
     }
 
     /// Forgets the restored tail once the replica has committed or discarded it.
-    pub(super) fn follow(&mut self, replica: &Replica) {
+    pub(super) fn follow(&mut self, replica: &LogReplica) {
         self.tail.take_if(|tail| tail.committed != replica.committed() || tail.committed == replica.end());
     }
 

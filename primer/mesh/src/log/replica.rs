@@ -50,7 +50,7 @@ pub struct ReplicaWrite {
     pub batches: Vec<Batch>,
 }
 
-/// Request that a head has taken. [`Replica::outcome`] tells when it is committed.
+/// Request that a head has taken. [`LogReplica::outcome`] tells when it is committed.
 #[derive(Debug, Clone)]
 pub struct Admitted {
     epoch: u64,
@@ -72,7 +72,7 @@ pub enum Rejection {
 
 /// Replica of a log.
 #[derive(Debug, Default)]
-pub struct Replica {
+pub struct LogReplica {
     own: Incarnation,
     pub(super) layout: Layout,
     checkpoint: Checkpoint,
@@ -95,7 +95,7 @@ pub struct Replica {
     pub(super) is_broken: bool,
 }
 
-impl Replica {
+impl LogReplica {
     pub(super) fn new(own: Incarnation, StoredReplica { checkpoint, entries, batches }: StoredReplica) -> Self {
         let mut replica =
             Self { own, checkpoint, entries, must_confirm: true, may_be_outdated: true, ..Self::default() };
@@ -378,7 +378,7 @@ impl Replica {
 }
 
 /// Work of the head: gives offsets to records, stores retries once, and commits the batches that all replicas have.
-impl Replica {
+impl LogReplica {
     /// Appends the records of a request that the log does not have yet. The oldest producers are forgotten when the
     /// entries take more than `entry_bytes_max` bytes.
     ///
@@ -568,7 +568,7 @@ impl Replica {
 ///
 /// The sealer fences itself, so that nothing beyond its own end can be committed any more (R3, R4). It then hands its
 /// tail and its entries to all replicas of the next chain (R6, R10), and only then proposes to close the range (R5).
-impl Replica {
+impl LogReplica {
     /// Begins or continues a roll if one is due. Returns the amendment once the next chain has the range.
     ///
     /// A commit needs every replica of the chain. Each replica therefore has all committed batches, and one fence stops
@@ -743,7 +743,7 @@ mod tests {
 
     #[test]
     fn a_forced_range_keeps_the_sent_batches_of_a_head_and_not_those_that_its_disk_has_held_up() {
-        let mut head = Replica::new(1, StoredReplica::default());
+        let mut head = LogReplica::new(1, StoredReplica::default());
         head.adopt(0, &Layout { epoch: 1, chain: vec![1, 2], ..Layout::default() });
         head.append(WallTime::Agreed(8), &Append::default(), usize::MAX).unwrap();
         head.send(0, &mut Vec::new());
@@ -759,7 +759,7 @@ mod tests {
     /// each hand-over, because its tail differed. Later the hand-over of the real batch passed for the record's commit.
     #[test]
     fn a_new_incarnation_drops_the_tail_of_an_old_disk() {
-        let mut replica = Replica::new(1, StoredReplica::default());
+        let mut replica = LogReplica::new(1, StoredReplica::default());
         replica.adopt(0, &Layout { epoch: 1, chain: vec![1, 2], ..Layout::default() });
         let admitted = replica.append(WallTime::Agreed(9), &Append::default(), usize::MAX).unwrap();
         replica.begin_incarnation(3);
@@ -774,14 +774,14 @@ mod tests {
     const TODAY: WallTime = WallTime::Agreed(1_790_000_000_000);
     const NEXT_YEAR_MS: u64 = 1_822_000_000_000;
 
-    fn lone_head() -> Replica {
-        let mut head = Replica::new(1, StoredReplica::default());
+    fn lone_head() -> LogReplica {
+        let mut head = LogReplica::new(1, StoredReplica::default());
         head.adopt(0, &Layout { epoch: 1, chain: vec![1], ..Layout::default() });
         head
     }
 
     /// Commits the first request of an appender, with the first record of a producer. Returns true if the log grows.
-    fn takes(head: &mut Replica, time: WallTime, appender: u64, producer: &str) -> bool {
+    fn takes(head: &mut LogReplica, time: WallTime, appender: u64, producer: &str) -> bool {
         let before = head.end().offset;
         let record = Submission { producer: producer.to_owned(), sequence: 1, ..Submission::default() };
         head.append(time, &Append { appender, records: vec![record], ..Append::default() }, usize::MAX).unwrap();

@@ -178,7 +178,7 @@ pub struct Voter {
 
 /// Durable state of a node that concerns all logs.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Standing {
+pub struct HardState {
     /// State of the register.
     #[prost(message, required, tag = "1")]
     pub voter: Voter,
@@ -390,7 +390,7 @@ pub struct Progress {
     /// acknowledged it provisionally.
     #[prost(uint64, tag = "8")]
     pub replays_below: u64,
-    /// Party of the consumer for which the group was created.
+    /// Tenant of the consumer for which the group was created.
     #[prost(uint32, tag = "9")]
     pub creator: u32,
     /// Offset at which that consumer began; `None` once an operator has set the position.

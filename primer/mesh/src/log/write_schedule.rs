@@ -1,4 +1,4 @@
-//! Pace of the logs at one node: which turns of the driver look at the other nodes, and which ones write.
+//! Write schedule of the logs at one node: which turns of the driver look at the other nodes, and which ones write.
 //!
 //! With `sync = "background"`, a lone node answers appends before it writes them. Such records are *deferred*, until they
 //! are many, until a tick, or until any other input needs a write.
@@ -7,7 +7,7 @@ use super::limits::{MOVE_BYTES, TICK_MS};
 
 /// Timer of the driver.
 #[derive(Debug, Default)]
-pub struct Pace {
+pub struct WriteSchedule {
     tick_at_ms: u64,
     /// Number of bytes that were acknowledged without a write.
     deferred_bytes: usize,
@@ -24,7 +24,7 @@ pub enum Turn {
     Defer,
 }
 
-impl Pace {
+impl WriteSchedule {
     /// Plans a turn. `deferrable` is the size of its inputs if all of them may be deferred. `needs_look` is true if
     /// they cannot be handled with the last view of the nodes.
     pub fn plan(&mut self, now_ms: u64, deferrable: Option<usize>, needs_look: bool) -> Turn {
@@ -55,14 +55,14 @@ mod tests {
 
     #[test]
     fn deferred_records_are_bounded_in_size_and_in_time() {
-        let mut pace = Pace::default();
-        assert_eq!(pace.plan(0, Some(1), false), Turn::Tick);
-        assert_eq!(pace.plan(1, None, false), Turn::Write);
-        assert_eq!(pace.plan(2, Some(MOVE_BYTES), false), Turn::Defer);
-        assert_eq!(pace.plan(3, Some(1), false), Turn::Tick);
-        assert_eq!(pace.plan(4, Some(1), false), Turn::Defer);
-        assert!(pace.has_deferred());
-        assert_eq!(pace.plan(3 + TICK_MS, Some(0), false), Turn::Tick);
-        assert!(!pace.has_deferred());
+        let mut schedule = WriteSchedule::default();
+        assert_eq!(schedule.plan(0, Some(1), false), Turn::Tick);
+        assert_eq!(schedule.plan(1, None, false), Turn::Write);
+        assert_eq!(schedule.plan(2, Some(MOVE_BYTES), false), Turn::Defer);
+        assert_eq!(schedule.plan(3, Some(1), false), Turn::Tick);
+        assert_eq!(schedule.plan(4, Some(1), false), Turn::Defer);
+        assert!(schedule.has_deferred());
+        assert_eq!(schedule.plan(3 + TICK_MS, Some(0), false), Turn::Tick);
+        assert!(!schedule.has_deferred());
     }
 }

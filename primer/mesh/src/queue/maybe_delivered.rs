@@ -8,7 +8,7 @@ use crate::limits::{LOST_MS, QUIET_MS};
 
 /// Positions of the messages in doubt.
 #[derive(Debug, Default)]
-pub(super) struct Doubt {
+pub(super) struct MaybeDelivered {
     /// Position after the last message in doubt from the cuts that are over.
     settled_below: u64,
     cut: Option<Cut>,
@@ -39,7 +39,7 @@ pub(super) struct Situation {
     pub(super) end: u64,
 }
 
-impl Doubt {
+impl MaybeDelivered {
     pub(super) fn update(&mut self, now_ms: u64, Situation { absent, is_in_step, leader, end }: Situation) {
         // A node leaves the view after `QUIET_MS` of silence.
         let vacant_at_ms = now_ms + LOST_MS - QUIET_MS;

@@ -8,11 +8,11 @@ use std::{
 use primer_core::{queue::Role, time::ClusterTime};
 
 use super::{
-    maybe_delivered::{Doubt, Situation},
+    maybe_delivered::{MaybeDelivered, Situation},
     placement::{Placement, Shedding, choose},
     summary::{GroupState, Leadership, Summary},
     sync_round::{Mark, Round, Unconfirmed},
-    wire::{Figures, Outline, Update},
+    wire::{Inventory, QueueStats, Update},
 };
 use crate::{
     copies::placement::{Candidate, View},
@@ -66,12 +66,12 @@ pub struct QueueReplica<W> {
     placement: Placement,
     /// See [`defer_backlogs`](Self::defer_backlogs).
     message_bytes: Option<u64>,
-    /// Outline in the last update of a leader.
-    outline: Option<Outline>,
-    /// Messages that any outline has named, and that were neither held nor done here at the last one.
-    outlined: MessageIdSet,
-    /// Figures of the host's queue, for the outlines of the local node.
-    figures: Option<Figures>,
+    /// Inventory in the last update of a leader.
+    inventory: Option<Inventory>,
+    /// Messages that any inventory has named, and that were neither held nor done here at the last one.
+    listed: MessageIdSet,
+    /// Statistics of the host's queue, for the inventories of the local node.
+    stats: Option<QueueStats>,
     /// Rounds with the nodes of the view.
     rounds: BTreeMap<NodeId, Round>,
     /// Writer, round and number of each node's last update, if no message of the round is missing here.
@@ -87,7 +87,7 @@ pub struct QueueReplica<W> {
     /// Node that has older messages that are missing here. A leader hands the queue over to that node, and any other
     /// replica clears the field.
     intact_node: Option<NodeId>,
-    doubt: Doubt,
+    maybe_delivered: MaybeDelivered,
     hidden_ends: HiddenEnds,
     last_wait: u64,
     /// Last wait that has ended with too few copies.
@@ -111,9 +111,9 @@ impl<W> QueueReplica<W> {
             seen: MessageIdSet::default(),
             placement: Placement::default(),
             message_bytes: None,
-            outline: None,
-            outlined: MessageIdSet::default(),
-            figures: None,
+            inventory: None,
+            listed: MessageIdSet::default(),
+            stats: None,
             rounds: BTreeMap::new(),
             unbroken: BTreeMap::new(),
             refusal_ms: None,
@@ -121,7 +121,7 @@ impl<W> QueueReplica<W> {
             absent: None,
             resigned_ms: None,
             intact_node: None,
-            doubt: Doubt::default(),
+            maybe_delivered: MaybeDelivered::default(),
             hidden_ends: HiddenEnds::default(),
             last_wait: 0,
             last_under_replicated: Mark::default(),
@@ -145,16 +145,17 @@ impl<W> QueueReplica<W> {
     /// Records the number of nodes that may dispatch and are out of reach. The host calls the function before each
     /// dispatch, and before it adds a message.
     pub fn note_cut(&mut self, now_ms: u64, absent: usize) {
-        if absent > 0 || self.doubt.is_open() {
+        if absent > 0 || self.maybe_delivered.is_open() {
             let is_in_step = self.is_agreed(now_ms) && !self.is_behind();
-            self.doubt.update(now_ms, Situation { absent, is_in_step, leader: self.summary.leader, end: self.end });
+            self.maybe_delivered
+                .update(now_ms, Situation { absent, is_in_step, leader: self.summary.leader, end: self.end });
         }
     }
 
     /// Returns true if another node may have delivered a message during a cut, or before its death.
     #[must_use]
     pub fn is_doubtful(&self, now_ms: u64, position: u64) -> bool {
-        self.doubt.covers(now_ms, position)
+        self.maybe_delivered.covers(now_ms, position)
     }
 
     /// Returns the ID for the next message of a local publisher.
@@ -173,9 +174,10 @@ impl<W> QueueReplica<W> {
             self.on_room(); // a refill that outruns the disk is refused now and then, and makes progress
         }
         self.placement.handle_insert(message_id);
-        if self.doubt.is_open() && self.outline.as_ref().is_some_and(|outline| outline.message_ids.contains(message_id))
+        if self.maybe_delivered.is_open()
+            && self.inventory.as_ref().is_some_and(|inventory| inventory.message_ids.contains(message_id))
         {
-            self.doubt.handle_late_copy(self.end);
+            self.maybe_delivered.handle_late_copy(self.end);
         }
     }
 
@@ -491,7 +493,7 @@ impl<W> QueueReplica<W> {
         let changes = Changes { takes_copies, ..self.merge(&update.summary) };
         let is_of_present_queue = update.summary.deleted_cluster_ms == self.summary.deleted_cluster_ms;
         if self.summary.leader.holder() == Some(from) && is_of_present_queue {
-            self.take_outline(update.outline.as_ref());
+            self.take_inventory(update.inventory.as_ref());
         }
         if self.has_hole(&update.seen) {
             self.intact_node = Some(from);
@@ -626,12 +628,12 @@ impl<W> QueueReplica<W> {
     }
 
     fn next_update(&mut self, now_ms: u64, to: NodeId, wants_answer: bool, is_backlog: bool) -> Option<Update> {
-        let outline = self.outline_for(to);
+        let inventory = self.inventory_for(to);
         let round = self.rounds.get_mut(&to)?;
         let untold = std::mem::take(&mut round.untold);
         let tells_all = std::mem::take(&mut round.tells_all);
         round.owes_answer = false;
-        round.has_new_figures = false;
+        round.has_new_stats = false;
         round.sent_ms = now_ms;
         round.sent += 1;
         round.has.add(&untold.done); // closes the gaps of messages that were done before they were sent
@@ -655,7 +657,7 @@ impl<W> QueueReplica<W> {
             keeps_place: !self.placement.has_stepped_back(self.placement.own),
             is_to_holder: round.is_to_holder,
             wants_stored: self.placement.asks_to_store(to) && !round.is_caught_up,
-            outline,
+            inventory,
             is_refusing: round.refuses_until_ms.is_some(),
             summary,
             seen: if round.sent == 1 { self.seen.clone() } else { MessageIdSet::default() },
@@ -798,26 +800,26 @@ impl<W> QueueReplica<W> {
 
 /// Knowledge of a node about the messages that it does not hold.
 ///
-/// The leader adds an [`Outline`] to each update for a node that lacks messages. That node can then count them, keep
+/// The leader adds an [`Inventory`] to each update for a node that lacks messages. That node can then count them, keep
 /// the watermarks, and delete the queue, without asking.
 impl<W> QueueReplica<W> {
-    /// Returns the last outline of the leader; `None` if the local node has all messages.
+    /// Returns the last inventory of the leader; `None` if the local node has all messages.
     #[must_use]
-    pub fn outline(&self) -> Option<&Outline> {
-        self.outline.as_ref().filter(|_| !self.is_leader())
+    pub fn inventory(&self) -> Option<&Inventory> {
+        self.inventory.as_ref().filter(|_| !self.is_leader())
     }
 
-    /// Asks for the figures of the host's queue, if another node needs them. The host calls this before each series of
-    /// [polls](Self::poll). Other nodes get changes after a pause, or at once if `is_urgent`.
-    pub fn update_figures(&mut self, figures: impl FnOnce() -> Figures, is_urgent: bool) {
-        let lacking: Vec<NodeId> = self.rounds.keys().copied().filter(|node| self.needs_outline(*node)).collect();
-        let figures = (!lacking.is_empty()).then(figures);
-        if figures == self.figures {
+    /// Asks for the statistics of the host's queue, if another node needs them. The host calls this before each series
+    /// of [polls](Self::poll). Other nodes get changes after a pause, or at once if `is_urgent`.
+    pub fn update_stats(&mut self, stats: impl FnOnce() -> QueueStats, is_urgent: bool) {
+        let lacking: Vec<NodeId> = self.rounds.keys().copied().filter(|node| self.needs_inventory(*node)).collect();
+        let stats = (!lacking.is_empty()).then(stats);
+        if stats == self.stats {
             return;
         }
-        self.figures = figures;
+        self.stats = stats;
         for (_, round) in self.rounds.iter_mut().filter(|(node, _)| lacking.contains(node)) {
-            round.has_new_figures = true;
+            round.has_new_stats = true;
             round.owes_answer |= is_urgent;
         }
     }
@@ -831,39 +833,39 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    fn take_outline(&mut self, outline: Option<&Outline>) {
-        if let Some(outline) = outline {
-            self.outlined.add(&outline.message_ids);
-            self.outlined = self.outlined.without(&self.seen);
+    fn take_inventory(&mut self, inventory: Option<&Inventory>) {
+        if let Some(inventory) = inventory {
+            self.listed.add(&inventory.message_ids);
+            self.listed = self.listed.without(&self.seen);
         }
-        self.outline = outline.cloned();
+        self.inventory = inventory.cloned();
     }
 
     /// Returns true if the local node or the leader has messages, and among them all that a former leader has named.
     pub(super) fn has_backlog_within_reach(&self) -> bool {
         let at_leader = self.unseen();
         let has_messages = self.messages().next().is_some() || !at_leader.is_empty();
-        has_messages && self.outlined.without(&self.seen).without(&at_leader).is_empty()
+        has_messages && self.listed.without(&self.seen).without(&at_leader).is_empty()
     }
 
-    /// Returns the messages of the outline that are neither held nor done here.
+    /// Returns the messages of the inventory that are neither held nor done here.
     fn unseen(&self) -> MessageIdSet {
-        self.outline().map(|outline| outline.message_ids.without(&self.seen)).unwrap_or_default()
+        self.inventory().map(|inventory| inventory.message_ids.without(&self.seen)).unwrap_or_default()
     }
 
-    /// Returns the outline for the next update to a node.
-    fn outline_for(&self, to: NodeId) -> Option<Outline> {
-        let figures = self.figures.as_ref().filter(|_| self.needs_outline(to))?.clone();
+    /// Returns the inventory for the next update to a node.
+    fn inventory_for(&self, to: NodeId) -> Option<Inventory> {
+        let stats = self.stats.as_ref().filter(|_| self.needs_inventory(to))?.clone();
         // Done messages fill the gaps between the held ones, which keeps the set small.
         let is_in_use = |&(first, number): &(MessageId, u64)| {
             self.positions.runs(first..=MessageId { number, ..first }).next().is_some()
         };
         let mut message_ids = MessageIdSet::default();
         self.seen.runs().filter(is_in_use).for_each(|(first, last)| message_ids.insert_run(first, last));
-        Some(Outline { message_ids, figures })
+        Some(Inventory { message_ids, stats })
     }
 
-    fn needs_outline(&self, node: NodeId) -> bool {
+    fn needs_inventory(&self, node: NodeId) -> bool {
         let is_lagging = || self.rounds.get(&node).is_some_and(|round| round.has_backlog() || round.is_refused);
         self.is_leader() && (!self.is_holder(node) || is_lagging() || self.hides_ends())
     }

@@ -58,8 +58,8 @@ pub(super) struct Round {
     pub(super) untold: Summary,
     /// True if the next update has the whole summary.
     pub(super) tells_all: bool,
-    /// True if the figures of the queue have changed since the last update, and the peer needs them.
-    pub(super) has_new_figures: bool,
+    /// True if the statistics of the queue have changed since the last update, and the peer needs them.
+    pub(super) has_new_stats: bool,
     /// Time of the last update.
     pub(super) sent_ms: u64,
     pub(super) owes_answer: bool,
@@ -123,9 +123,9 @@ impl Round {
         self.is_caught_up && self.has_chosen_itself
     }
 
-    /// Returns true if messages are done, or figures have changed, since the last update.
+    /// Returns true if messages are done, or statistics have changed, since the last update.
     pub(super) fn has_news(&self) -> bool {
-        self.has_new_figures || self.untold != Summary::default()
+        self.has_new_stats || self.untold != Summary::default()
     }
 
     /// Returns true if the news are worth an update of their own. A node that is no holder needs at once only the ends

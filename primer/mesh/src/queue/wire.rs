@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use primer_core::{queue, shares::PartyId};
+use primer_core::{queue, shares::TenantId};
 pub use prost::{
     Message,
     bytes::{Bytes, BytesMut},
@@ -98,7 +98,7 @@ pub struct Update {
     pub wants_stored: bool,
     /// From the leader, for a receiver that lacks messages.
     #[prost(message, optional, tag = "14")]
-    pub outline: Option<Outline>,
+    pub inventory: Option<Inventory>,
     /// True if the sender keeps its place among the holders even while it is full.
     #[prost(bool, tag = "15")]
     pub keeps_place: bool,
@@ -106,18 +106,18 @@ pub struct Update {
 
 /// Messages of the leader, without their contents.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Outline {
+pub struct Inventory {
     /// All held messages, and some that are done.
     #[prost(message, required, tag = "1")]
     pub message_ids: MessageIdSet,
-    /// Figures of these messages.
+    /// Statistics of these messages.
     #[prost(message, required, tag = "2")]
-    pub figures: Figures,
+    pub stats: QueueStats,
 }
 
-/// Figures of a queue.
+/// Statistics of a queue.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Figures {
+pub struct QueueStats {
     /// Number of messages.
     #[prost(message, required, tag = "1")]
     pub messages: Usage,
@@ -127,9 +127,9 @@ pub struct Figures {
     /// Publishing time of the oldest message, in milliseconds since 1970; missing if unknown.
     #[prost(uint64, optional, tag = "3")]
     pub oldest_unix_ms: Option<u64>,
-    /// Figures of the groups, by name.
+    /// Statistics of the groups, by name.
     #[prost(btree_map = "string, message", tag = "4")]
-    pub groups: BTreeMap<String, GroupFigures>,
+    pub groups: BTreeMap<String, GroupStats>,
 }
 
 /// A [`queue::Usage`].
@@ -154,13 +154,13 @@ impl From<queue::Usage> for Usage {
 
 impl From<Usage> for queue::Usage {
     fn from(Usage { total, greedy, excess }: Usage) -> Self {
-        Self { total, greedy: PartyId::from_bits(greedy), excess }
+        Self { total, greedy: TenantId::from_bits(greedy), excess }
     }
 }
 
-/// Messages of a group, as in [`queue::GroupFigures`].
+/// Messages of a group, as in [`queue::GroupStats`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct GroupFigures {
+pub struct GroupStats {
     /// Messages that the group has not finished.
     #[prost(uint64, tag = "1")]
     pub pending: u64,

@@ -1,15 +1,16 @@
 //! Decisions about one message for a session: who gets it, who may refuse it, where a holder puts it, and who stands
 //! in for a holder that cannot take it (hinted handoff; DeCandia et al., Dynamo, 2007).
 //!
-//! 1. The publisher's node calls [`Replica::address`](super::Replica::address), and sends the message to the holders.
-//! 2. Each holder calls [`Arrival::storage`] and [`Replica::take_in`](super::Replica::take_in), and answers with a
-//!    [`Holding`].
+//! 1. The publisher's node calls [`SessionReplica::address`](super::SessionReplica::address), and sends the message to
+//!    the holders.
+//! 2. Each holder calls [`Arrival::storage`] and [`SessionReplica::take_in`](super::SessionReplica::take_in), and
+//!    answers with a [`Holding`].
 //! 3. After silence or [`NOT_HELD`], the publisher's node stands in, unless every copy is required. It holds the message
 //!    as in step 2, and [`Holding::awaits_copies`] says whether the publisher has to wait.
 
 use primer_core::commit::Refused;
 
-use super::{MessageId, Supply};
+use super::{DeliveryPath, MessageId};
 pub use crate::copies::redundancy::UnderReplicated;
 use crate::id::NodeId;
 
@@ -50,7 +51,7 @@ pub struct Arrival {
     /// Identifier of the message.
     pub message_id: MessageId,
     /// Way on which it has come.
-    pub supply: Supply,
+    pub path: DeliveryPath,
     /// True if the local node accepts or refuses the message. Other holders only need room.
     pub is_first: bool,
 }
@@ -119,7 +120,7 @@ impl Arrival {
     /// was accepted before, and must not push out another one.
     #[must_use]
     pub const fn decides(self) -> bool {
-        self.is_first && self.supply.is_new()
+        self.is_first && self.path.is_new()
     }
 
     /// Returns the place in which the message can be kept. `under_replicated` is asked only if the disk is not sound.

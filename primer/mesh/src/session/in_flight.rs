@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use primer_core::time::{ClusterTime, SteadyTime};
 
 use super::{
-    MessageId, Replica,
+    MessageId, SessionReplica,
     wire::{Exchanges, SentPublish},
 };
 use crate::limits::SETTLED_ORPHANS_MAX;
@@ -180,12 +180,12 @@ impl ExchangeReplica {
     }
 
     /// Forgets the resumed publishes whose messages are done. The host has [taken](Self::take_done) those at QoS 2.
-    pub fn forget_done(&mut self, messages: &Replica) {
+    pub fn forget_done(&mut self, messages: &SessionReplica) {
         self.resumed.retain(|message_id, _| !messages.is_done(*message_id));
     }
 
     /// Returns the packet identifiers that are owed a PUBREL, because another node has just finished their messages.
-    pub fn take_done(&mut self, messages: &Replica) -> Vec<u32> {
+    pub fn take_done(&mut self, messages: &SessionReplica) -> Vec<u32> {
         let done = self.resumed.extract_if(.., |message_id, one| one.is_exactly_once && messages.is_done(*message_id));
         done.map(|(_, one)| one.packet_id).collect()
     }

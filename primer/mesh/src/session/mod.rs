@@ -53,7 +53,7 @@ use crate::{
 
 /// Way on which a message reaches a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Supply {
+pub enum DeliveryPath {
     /// From the publisher's node, at the time of the publish.
     Published {
         /// True shortly after a start or a reunion, when a gap stands for a backlog that may not be offered yet.
@@ -69,7 +69,7 @@ pub enum Supply {
     Spare,
 }
 
-impl Supply {
+impl DeliveryPath {
     /// Returns true for a message that comes at the time of its publish.
     #[must_use]
     pub const fn is_new(self) -> bool {
@@ -91,7 +91,7 @@ pub struct ReplicaStub {
 
 /// Knowledge of one node about the messages of one session.
 #[derive(Debug)]
-pub struct Replica {
+pub struct SessionReplica {
     /// Last message ID that the replica has assigned.
     last: MessageId,
     held: HeldMessages,
@@ -126,7 +126,7 @@ pub struct Replica {
     replies: Vec<(NodeId, Purpose)>,
 }
 
-impl Replica {
+impl SessionReplica {
     /// Creates a replica without messages. No other replica of the session, now or earlier, may have the same `writer`.
     /// Later replicas should have higher writer IDs.
     #[must_use]
@@ -221,11 +221,11 @@ impl Replica {
 
     /// Returns the position for a message; `None` if the message is held or done. `end` is the position behind the
     /// host's queue. The host calls [`insert`](Self::insert) unless it refuses the message.
-    pub fn admit(&mut self, now_ms: u64, message_id: MessageId, supply: Supply, end: u64) -> Option<u64> {
+    pub fn admit(&mut self, now_ms: u64, message_id: MessageId, path: DeliveryPath, end: u64) -> Option<u64> {
         if self.seen.contains(message_id) {
             return None;
         }
-        if supply == Supply::Spare {
+        if path == DeliveryPath::Spare {
             // The node needs no earlier message. The offer makes the holders tell it when the message is done.
             self.offer(now_ms + OFFER_PAUSE_MS.first);
             let position = self.order.place_fetched(end);
@@ -233,16 +233,16 @@ impl Replica {
             return Some(position);
         }
         let seen = self.seen.run_up_to(message_id).map_or(0, |(_, last)| last);
-        let arrived = if supply.is_new() { self.note_arrival(message_id) } else { 0 };
+        let arrived = if path.is_new() { self.note_arrival(message_id) } else { 0 };
         let mut gap = MessageIdSet::default();
         gap.insert_run(message_id.with(seen.max(arrived).saturating_add(1)), message_id.number.saturating_sub(1));
         if !gap.is_empty() {
             self.catch_up.get_or_insert_default().add_gaps(now_ms, &gap);
             // Any other gap may be a message that another thread has not sent yet, and never will if its node dies.
-            let is_backlog = match supply {
-                Supply::Published { is_merging } => is_merging || arrived == 0,
-                Supply::Stale => true,
-                Supply::Repaired | Supply::Spare => false,
+            let is_backlog = match path {
+                DeliveryPath::Published { is_merging } => is_merging || arrived == 0,
+                DeliveryPath::Stale => true,
+                DeliveryPath::Repaired | DeliveryPath::Spare => false,
             };
             if is_backlog {
                 self.gaps.add_elsewhere(&gap);
@@ -250,14 +250,14 @@ impl Replica {
         }
         // A later catch-up would put older messages behind this one, also those of a publisher that has just moved.
         let may_lack_older = self.is_new_holder || self.order.has_spares();
-        if supply.is_new() && may_lack_older && self.catch_up.is_none() {
+        if path.is_new() && may_lack_older && self.catch_up.is_none() {
             self.catch_up();
         }
         let Some(catch_up) = &mut self.catch_up else { return Some(end) };
-        if !supply.is_new() {
+        if !path.is_new() {
             catch_up.handle_fetched(now_ms);
             let position = self.order.place_fetched(end);
-            if supply == Supply::Stale {
+            if path == DeliveryPath::Stale {
                 // Older messages may be fetched after this one.
                 self.order.add_spare(message_id, position);
             }
@@ -611,7 +611,7 @@ impl Replica {
 }
 
 /// Intake of one message, in the steps that [`admission`] lists.
-impl Replica {
+impl SessionReplica {
     /// Records that the queue has dropped a message. Expiry and overflow at the first holder count for all nodes; a
     /// full disk does not. Returns true if the message now lacks a copy.
     pub fn handle_drop(&mut self, now_ms: u64, view: &View, position: u64, dropped: Dropped) -> bool {
@@ -663,8 +663,8 @@ impl Replica {
     /// position that the host removes before it [takes the message in](Self::take_in). Without room, the spare copy
     /// stays where it is, and waits no longer.
     pub fn replace_spare(&mut self, arrival: Arrival, has_room: bool) -> Option<u64> {
-        let Arrival { message_id, supply, .. } = arrival;
-        let is_fetched = supply == Supply::Repaired && self.is_catching_up();
+        let Arrival { message_id, path, .. } = arrival;
+        let is_fetched = path == DeliveryPath::Repaired && self.is_catching_up();
         let is_twin = is_fetched && self.order.take_spare(message_id);
         if !is_twin || !has_room {
             return None;
@@ -679,13 +679,13 @@ impl Replica {
     /// Decides what a holder does with a message. `room` says whether the message fits without dropping another one.
     /// `end` is the position behind the host's queue.
     pub fn take_in(&mut self, now_ms: u64, arrival: Arrival, room: Result<(), Refused>, end: u64) -> Intake {
-        let Arrival { message_id, supply, .. } = arrival;
+        let Arrival { message_id, path, .. } = arrival;
         if self.has_seen(message_id) {
             return Intake::Known;
         }
         // The copy is not admitted, so that later messages see the gap and wait behind it.
         if let Some(why) = room.err().filter(|_| !arrival.decides()) {
-            if supply.is_new() {
+            if path.is_new() {
                 self.miss(now_ms, message_id);
             }
             return Intake::Miss(why);
@@ -695,13 +695,13 @@ impl Replica {
         if overflows && self.held_back() > 0 {
             self.stop_waiting();
         }
-        let position = self.admit(now_ms, message_id, supply, end).expect("the message is neither held nor done");
+        let position = self.admit(now_ms, message_id, path, end).expect("the message is neither held nor done");
         if arrival.decides() { Intake::ByPolicy(position) } else { Intake::Keep(position) }
     }
 }
 
 /// Messages for the client. `send_order` and `gaps` have the rules.
-impl Replica {
+impl SessionReplica {
     /// Returns the position of the message that the client gets next; `None` if all have to wait. Begins a search for
     /// missing messages that are in the way.
     ///
@@ -803,7 +803,7 @@ impl Replica {
 }
 
 /// Change into a [`ReplicaStub`], the small form of a replica that holds no message (docs/design/replication.md#stubs).
-impl Replica {
+impl SessionReplica {
     /// Returns true if the replica knows no message, and has nothing to do.
     #[must_use]
     pub fn is_blank(&self) -> bool {
@@ -841,7 +841,7 @@ impl Replica {
 }
 
 /// The replica goes on with the same writer, because only the numbers of one writer keep the order of a publisher.
-impl From<ReplicaStub> for Replica {
+impl From<ReplicaStub> for SessionReplica {
     fn from(
         ReplicaStub { last, holders, placement, is_new_holder, defers_backlog, rounds, past }: ReplicaStub,
     ) -> Self {

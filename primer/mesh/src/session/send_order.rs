@@ -26,7 +26,7 @@ pub(super) struct SendOrder {
     held_back: BTreeMap<MessageId, u64>,
     /// Free positions before the parked messages.
     reserve: Option<Range<u64>>,
-    /// Unsent [spare copies](super::Supply::Spare) that no catch-up has dealt with.
+    /// Unsent [spare copies](super::DeliveryPath::Spare) that no catch-up has dealt with.
     spares: MessageIdSet,
     /// Lowest position that any of them has had.
     spares_from: u64,

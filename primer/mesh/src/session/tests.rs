@@ -9,10 +9,10 @@ use crate::limits::{ASK_PATIENCE_MS, EMPTY_PAGES_MAX, FETCH_PATIENCE_MS, GAP_PAT
 
 const OTHER: NodeId = NodeId(2);
 const MESSAGE_ID: MessageId = MessageId { writer: 3, number: 9 };
-const PUBLISHED: Supply = Supply::Published { is_merging: false };
+const PUBLISHED: DeliveryPath = DeliveryPath::Published { is_merging: false };
 
 /// Returns the leader of a session with this many messages, at the positions from 0.
-fn leader(messages: u64) -> (Replica, View) {
+fn leader(messages: u64) -> (SessionReplica, View) {
     let candidate = |node| Candidate {
         is_restarting: false,
         node,
@@ -27,7 +27,7 @@ fn leader(messages: u64) -> (Replica, View) {
     };
     let view =
         View { own: NodeId(1), nodes: vec![candidate(NodeId(1)), candidate(OTHER)], copies: 2, ..View::default() };
-    let mut replica = Replica::new(7, MessageIdSet::default());
+    let mut replica = SessionReplica::new(7, MessageIdSet::default());
     replica.place(&view, "a", view.own);
     for position in 0..messages {
         let message_id = replica.next_message_id();
@@ -111,14 +111,14 @@ fn cut_off(whole: &View) -> View {
     View { nodes: whole.nodes[..1].to_vec(), awaited: vec![OTHER], ..whole.clone() }
 }
 
-fn hold(replica: &mut Replica, now_ms: u64, message_id: MessageId, supply: Supply) {
+fn hold(replica: &mut SessionReplica, now_ms: u64, message_id: MessageId, path: DeliveryPath) {
     let end = replica.messages().last().map_or(0, |(position, _)| position + 1);
-    let position = replica.admit(now_ms, message_id, supply, end).unwrap();
+    let position = replica.admit(now_ms, message_id, path, end).unwrap();
     replica.insert(position, message_id);
 }
 
 /// Returns the numbers of the messages that the client gets now, and acknowledges.
-fn deliver(replica: &mut Replica, now_ms: u64) -> Vec<u64> {
+fn deliver(replica: &mut SessionReplica, now_ms: u64) -> Vec<u64> {
     let mut queue: BTreeMap<u64, MessageId> = replica.messages().collect();
     let next = || {
         let position = replica.next_to_send(now_ms, |from| queue.range(from..).next().map(|(at, _)| *at))?;
@@ -129,7 +129,7 @@ fn deliver(replica: &mut Replica, now_ms: u64) -> Vec<u64> {
 }
 
 /// Lets a client wait through one search that no node answers. Returns what it gets afterwards.
-fn search(replica: &mut Replica, now_ms: u64, view: &View) -> Vec<u64> {
+fn search(replica: &mut SessionReplica, now_ms: u64, view: &View) -> Vec<u64> {
     replica.place(view, "a", view.own);
     assert_eq!(deliver(replica, now_ms), [0; 0]);
     for waited_ms in [GAP_PATIENCE_MS / 2, FETCH_PATIENCE_MS + GAP_PATIENCE_MS] {
@@ -139,9 +139,9 @@ fn search(replica: &mut Replica, now_ms: u64, view: &View) -> Vec<u64> {
 }
 
 /// Returns a replica that has got the sixth message of `OTHER` just after a reunion, and no offer yet.
-fn behind_a_backlog() -> (Replica, View) {
+fn behind_a_backlog() -> (SessionReplica, View) {
     let (mut replica, view) = leader(0);
-    hold(&mut replica, 0, of_other(6), Supply::Published { is_merging: true });
+    hold(&mut replica, 0, of_other(6), DeliveryPath::Published { is_merging: true });
     (replica, view)
 }
 
@@ -162,7 +162,7 @@ fn fetched_messages_go_before_the_new_ones_of_other_writers() {
     let alone = cut_off(&view);
     replica.catch_up();
     hold(&mut replica, 0, MessageId { writer: 1, number: 1 }, PUBLISHED);
-    (1..=2).for_each(|number| hold(&mut replica, 0, of_other(number), Supply::Repaired));
+    (1..=2).for_each(|number| hold(&mut replica, 0, of_other(number), DeliveryPath::Repaired));
     assert_eq!(deliver(&mut replica, 0), [1, 2]);
     replica.poll(0, &alone);
     assert_eq!(deliver(&mut replica, 0), [1]);
@@ -173,7 +173,7 @@ fn fetched_messages_go_before_the_new_ones_of_other_writers() {
 fn a_spare_copy_takes_its_place_among_the_fetched_messages() {
     let (mut replica, view) = leader(0);
     let spare = replica.next_message_id();
-    hold(&mut replica, 0, spare, Supply::Spare);
+    hold(&mut replica, 0, spare, DeliveryPath::Spare);
     replica.catch_up();
     assert_eq!(deliver(&mut replica, 0), [0; 0]);
 
@@ -188,9 +188,9 @@ fn a_spare_copy_takes_its_place_among_the_fetched_messages() {
     assert!(replica.poll(0, &view).contains(&(OTHER, fetch)));
 
     for message_id in at_holder {
-        let arrival = Arrival { message_id, supply: Supply::Repaired, is_first: false };
+        let arrival = Arrival { message_id, path: DeliveryPath::Repaired, is_first: false };
         assert_eq!(replica.replace_spare(arrival, true), (message_id == spare).then_some(0));
-        hold(&mut replica, 0, message_id, Supply::Repaired);
+        hold(&mut replica, 0, message_id, DeliveryPath::Repaired);
     }
     assert_eq!(deliver(&mut replica, 0), [1, 2, 1, 3]);
 }
@@ -199,7 +199,7 @@ fn a_spare_copy_takes_its_place_among_the_fetched_messages() {
 fn a_node_that_becomes_a_holder_parks_new_messages_behind_its_spare_copies() {
     let (mut replica, _) = leader(0);
     let spare = replica.next_message_id();
-    hold(&mut replica, 0, spare, Supply::Spare);
+    hold(&mut replica, 0, spare, DeliveryPath::Spare);
     hold(&mut replica, 0, of_other(1), PUBLISHED);
     assert!(replica.first_reserved().is_some(), "the fetched twin of the spare copy gets a place before");
 }
@@ -242,7 +242,7 @@ fn a_replica_learns_of_a_backlog_from_a_new_holder() {
     hold(&mut new_holder, 0, of_other(31), PUBLISHED);
     let (mut replica, _) = leader(0);
     replica.handle_report(&whole, NodeId(3), &new_holder.report(Purpose::Offer));
-    hold(&mut replica, 0, of_other(31), Supply::Repaired);
+    hold(&mut replica, 0, of_other(31), DeliveryPath::Repaired);
     assert_eq!(search(&mut replica, 0, &cut_off(&whole)), [0; 0]);
 }
 
@@ -271,7 +271,7 @@ fn a_message_does_not_wait_for_done_ones_that_the_replica_has_forgotten() {
 fn a_full_queue_ends_the_wait_of_its_client() {
     let (mut replica, _) = behind_a_backlog();
     assert_eq!(deliver(&mut replica, 0), [0; 0]);
-    let arrival = Arrival { message_id: of_other(7), supply: PUBLISHED, is_first: true };
+    let arrival = Arrival { message_id: of_other(7), path: PUBLISHED, is_first: true };
     replica.take_in(0, arrival, Err(Refused::QueueFull), PARKING_DISTANCE + 1);
     assert_eq!(deliver(&mut replica, 0), [6]);
 }
@@ -295,7 +295,7 @@ fn a_client_that_leaves_during_the_search_gets_its_messages_the_next_time() {
 }
 
 /// Returns a replica whose client waits, and that has asked `OTHER` for the backlog, with the report of `OTHER`.
-fn fetching() -> (Replica, View, Report) {
+fn fetching() -> (SessionReplica, View, Report) {
     let (mut replica, view) = behind_a_backlog();
     assert_eq!(deliver(&mut replica, 0), [0; 0]);
     let mut offer = replica.report(Purpose::Offer);
@@ -311,7 +311,7 @@ fn a_slow_page_is_waited_for_as_long_as_its_messages_arrive() {
     let (mut replica, view, _) = fetching();
     for number in 1..5 {
         let now_ms = number * (FETCH_PATIENCE_MS - 1);
-        hold(&mut replica, now_ms, of_other(number), Supply::Repaired);
+        hold(&mut replica, now_ms, of_other(number), DeliveryPath::Repaired);
         replica.poll(now_ms + 1, &view);
         replica.poll(now_ms + 1 + ASK_PATIENCE_MS, &view);
         assert_eq!(deliver(&mut replica, now_ms + 1 + ASK_PATIENCE_MS), [number]);
@@ -351,7 +351,7 @@ proptest! {
             let bytes = SessionReport::new("a", 0, &report, None).encode_to_vec();
             prop_assert_eq!(&SessionReport::decode(&*bytes).unwrap().report().unwrap(), &report);
             replica.handle_report(&view, OTHER, &report);
-            let is_new = replica.admit(0, message_id, [PUBLISHED, Supply::Repaired][kind % 2], position).is_some();
+            let is_new = replica.admit(0, message_id, [PUBLISHED, DeliveryPath::Repaired][kind % 2], position).is_some();
             prop_assert_eq!(replica.insert(position, message_id), is_new);
             replica.poll(position * 400, &view);
             if kind % 3 == 0 {
@@ -364,18 +364,18 @@ proptest! {
 
 #[test]
 fn a_replica_whose_messages_are_done_wakes_up_as_it_was() {
-    let mut replica = Replica::new(7, MESSAGE_ID.into());
+    let mut replica = SessionReplica::new(7, MESSAGE_ID.into());
     replica.holders = vec![NodeId(1), NodeId(2)];
     replica.order = SendOrder::at(5);
     replica.note_arrival(MESSAGE_ID);
     replica.gaps.give_up(MESSAGE_ID.with(1), 8);
     let before = format!("{replica:?}");
-    assert_eq!(format!("{:?}", Replica::from(replica.hibernate().unwrap())), before);
+    assert_eq!(format!("{:?}", SessionReplica::from(replica.hibernate().unwrap())), before);
 }
 
 #[test]
 fn a_replica_with_work_stays_awake() {
-    let mut replica = Replica::new(7, MessageIdSet::default());
+    let mut replica = SessionReplica::new(7, MessageIdSet::default());
     replica.offer(0);
     assert!(replica.hibernate().is_none());
 }

@@ -96,7 +96,7 @@ pub struct Addressee {
     /// True if the receiver is the first holder, which stores the message before answering, and may refuse.
     #[prost(bool, tag = "6")]
     pub is_first: bool,
-    /// The [`placement`](super::Replica::placement) at the sender.
+    /// The [`placement`](super::SessionReplica::placement) at the sender.
     #[prost(fixed32, tag = "7")]
     pub placement: u32,
 }

@@ -1,4 +1,4 @@
-//! Ways that rows and live messages take through a cluster with zones. `--nocapture` prints the figures.
+//! Ways that rows and live messages take through a cluster with zones. `--nocapture` prints the statistics.
 
 use primer_mesh::{limits::EXCHANGE_MS, link::frame::Frame};
 

@@ -96,7 +96,7 @@ fn fifty_nodes_with_cuts() {
     run(3, Plan { nodes_min: 50, nodes_max: 50, busy_ms: 3_000, faults: Faults::Network, ..LARGE });
 }
 
-/// The figures in docs/internals/cluster-costs.md.
+/// The statistics in docs/internals/cluster-costs.md.
 #[test]
 #[ignore = "slow"]
 fn idle_nodes_send_little() {

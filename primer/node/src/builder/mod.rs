@@ -14,7 +14,7 @@ use crate::{
     definition::Definition,
     node::{Node, restore::FoundQueues},
     queue::QueueError,
-    store::{self, Disk, Folder, FolderError, Journal, OpenError},
+    store::{self, Disk, Folder, FolderError, NodeStorage, OpenError},
 };
 
 /// Error of a node that did not start. Nothing is left running.
@@ -219,12 +219,12 @@ fn open(node: &Node, data: Data, store: store::Options) -> Result<(), StartError
     };
     let clock = &node.parts.services.clock;
     let mut found = FoundQueues::default();
-    let opened = Journal::open(disk, store, clock, FoundQueues::outline, &mut |state, shown| {
-        found.take(clock, state, &shown);
+    let opened = NodeStorage::open(disk, store, clock, FoundQueues::meta, &mut |state, scan_item| {
+        found.take(clock, state, &scan_item);
     });
-    let (journal, state, report) =
+    let (storage, state, report) =
         opened.map_err(|source| StartError::Store { directory: directory.clone(), source })?;
-    node.parts.services.keep_in(journal);
+    node.parts.services.keep_in(storage);
     node.backend().restore(found, &state);
     let directory = directory.display();
     let messages = report.messages;

@@ -66,7 +66,7 @@ use self::{
     saved_rows::SavedRows,
     view::SharedView,
 };
-use crate::{clock::Clock, store::Journal, system::random, watched::Watched};
+use crate::{clock::Clock, store::NodeStorage, system::random, watched::Watched};
 pub(crate) use primer_mesh::channel::Encoded;
 pub use primer_mesh::{
     channel::Request,
@@ -246,9 +246,9 @@ impl Cluster {
         share: Option<&LinkShare>,
         wakers: &mut Vec<Waker>,
     ) -> Vec<Receivers> {
-        let party = share.map(Publisher::party).unwrap_or_default();
+        let tenant = share.map(Publisher::tenant).unwrap_or_default();
         self.0.act_for(share, wakers, |endpoint, _| {
-            messages.iter().map(|one| endpoint.publish(one, reach, party)).collect()
+            messages.iter().map(|one| endpoint.publish(one, reach, tenant)).collect()
         })
     }
 
@@ -626,12 +626,12 @@ impl Cluster {
     }
 
     /// Hands the changed rows to the store, if there is one.
-    pub(crate) fn save_rows(&self, saved: &Mutex<SavedRows>, journal: Option<&Journal>) {
+    pub(crate) fn save_rows(&self, saved: &Mutex<SavedRows>, storage: Option<&NodeStorage>) {
         // The lock spans taking and saving, so an empty result means that the store has the changes.
         let mut saved = saved.lock();
         let changes = self.0.endpoint.lock().mesh.take_unsaved();
-        if let Some(journal) = journal {
-            saved.save(journal, self.0.clock.steady_time(), changes);
+        if let Some(storage) = storage {
+            saved.save(storage, self.0.clock.steady_time(), changes);
         }
     }
 

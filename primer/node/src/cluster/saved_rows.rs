@@ -14,7 +14,7 @@ use primer_mesh::{
     table::{SavedWriter, Unsaved},
 };
 
-use crate::store::{Change, Draft, Journal, QueueId, StoreState};
+use crate::store::{Change, Draft, NodeStorage, QueueId, StoreState};
 
 /// Name of the queue in the store.
 const NAME: &[u8] = b"X";
@@ -60,7 +60,7 @@ impl SavedRows {
     }
 
     /// Hands changes to the store. Commits end in order, so whoever waits for a later commit waits for these as well.
-    pub(super) fn save(&mut self, journal: &Journal, now: SteadyTime, mut changes: Vec<Unsaved<Common>>) {
+    pub(super) fn save(&mut self, storage: &NodeStorage, now: SteadyTime, mut changes: Vec<Unsaved<Common>>) {
         changes.retain(|change| match change {
             Unsaved::Row { key, .. } | Unsaved::Gone(key) => !self.skipped.iter().any(|prefix| key.starts_with(prefix)),
             Unsaved::Writer(_) => true,
@@ -68,7 +68,7 @@ impl SavedRows {
         if changes.is_empty() {
             return;
         }
-        let store = journal.store();
+        let store = storage.store();
         let mut draft = Draft::default();
         let queue = *self.queue.get_or_insert_with(|| {
             let queue = store.new_queue();
@@ -88,7 +88,7 @@ impl SavedRows {
                 }
                 // The store has refused the retained message that replaces this deletion. After a restart, an older
                 // message of another node would meet neither of them.
-                Unsaved::Gone(key) if key.first() == Some(&RETAINED) && journal.admits().is_err() => {}
+                Unsaved::Gone(key) if key.first() == Some(&RETAINED) && storage.admits().is_err() => {}
                 Unsaved::Gone(key) => draft.change(Change::Remove { queue, key: (*key).into() }),
                 Unsaved::Writer(history) => {
                     let (key, value) = writer_entry(history);

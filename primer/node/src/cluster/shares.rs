@@ -3,27 +3,27 @@
 use std::ops::DerefMut;
 
 use parking_lot::Mutex;
-use primer_core::shares::PartyId;
+use primer_core::shares::TenantId;
 use primer_mesh::link::{endpoint::Publisher, shares::Usage};
 
 /// Share of one user in the links to other nodes. All connections of the user have the same one.
 #[derive(Debug, Default)]
 pub struct LinkShare {
-    party: PartyId,
+    tenant: TenantId,
     pub(crate) usage: Mutex<Usage>,
 }
 
 impl LinkShare {
     /// Creates the share of a user.
     #[must_use]
-    pub fn of(party: PartyId) -> Self {
-        Self { party, usage: Mutex::default() }
+    pub fn of(tenant: TenantId) -> Self {
+        Self { tenant, usage: Mutex::default() }
     }
 }
 
 impl Publisher for LinkShare {
-    fn party(&self) -> PartyId {
-        self.party
+    fn tenant(&self) -> TenantId {
+        self.tenant
     }
 
     fn usage(&self) -> impl DerefMut<Target = Usage> {

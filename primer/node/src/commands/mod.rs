@@ -20,19 +20,24 @@ pub use self::{
     error::{CommandError, ErrorCode},
     page::within,
     request::{execute, refuse},
-    router::{Call, Caller, Router, read_request},
+    router::{Caller, CommandContext, Router, read_request},
 };
 
 /// Maximum number of bytes of a request, by default: a script fits in it.
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
 /// Future that carries out a command.
-pub type Carrying<'c> = Pin<Box<dyn Future<Output = Result<Value, CommandError>> + Send + 'c>>;
+pub type CommandFuture<'c> = Pin<Box<dyn Future<Output = Result<Value, CommandError>> + Send + 'c>>;
 
 /// A [`Router`] without the type of its state.
 pub trait Commands: Send + Sync + std::fmt::Debug {
     /// Carries out the command with this name. `fields` are those of its request.
-    fn carry_out<'c>(&'c self, command: &'c str, fields: Map<String, Value>, call: Call) -> Carrying<'c>;
+    fn carry_out<'c>(
+        &'c self,
+        command: &'c str,
+        fields: Map<String, Value>,
+        context: CommandContext,
+    ) -> CommandFuture<'c>;
 
     /// Returns the effect of a command; `None` if there is no such command.
     fn effect(&self, command: &str) -> Option<Effect>;

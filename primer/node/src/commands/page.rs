@@ -28,13 +28,13 @@ where
 }
 
 /// Items of an answer, as far as they fit.
-pub(crate) struct Filling<T> {
+pub(crate) struct PageBuilder<T> {
     pub(crate) items: Vec<T>,
     /// Bytes that are left in the answer.
     room: usize,
 }
 
-impl<T: Serialize> Filling<T> {
+impl<T: Serialize> PageBuilder<T> {
     pub(crate) const fn new(room: usize) -> Self {
         Self { items: Vec::new(), room }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use super::{Call, Caller, CommandError, Commands};
+use super::{Caller, CommandContext, CommandError, Commands};
 
 /// Maximum number of commands in a request.
 pub(crate) const COMMANDS_MAX: usize = 100;
@@ -81,7 +81,7 @@ pub async fn execute(
         let done = match fields {
             Ok(_) if is_revoked => Err("the login has ended, or may no longer give commands".into()),
             Ok(_) if room == 0 => Err("the answers before this one fill a response: ask again for this one".into()),
-            Ok(fields) => commands.carry_out(&name, fields, Call { caller: caller.clone(), room }).await,
+            Ok(fields) => commands.carry_out(&name, fields, CommandContext { caller: caller.clone(), room }).await,
             Err(why) => Err(why.into()),
         };
         let answer = entry(&name, correlation, done);

@@ -6,7 +6,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use super::{
-    Carrying, CommandError, Commands, REQUEST_BYTES_MAX,
+    CommandError, CommandFuture, Commands, REQUEST_BYTES_MAX,
     command::{Command, Effect},
 };
 
@@ -24,7 +24,7 @@ pub trait Caller: Send + Sync + fmt::Debug {
 
 /// Circumstances of one call of a command.
 #[derive(Debug, Clone)]
-pub struct Call {
+pub struct CommandContext {
     /// Rights of the client; `None` for the program itself, which may do everything.
     pub caller: Option<Arc<dyn Caller>>,
     /// Number of bytes that the answer should take at most.
@@ -44,7 +44,8 @@ struct Route<S> {
     function: Box<Function<S>>,
 }
 
-type Function<S> = dyn Fn(S, Map<String, Value>, Call) -> Result<Carrying<'static>, CommandError> + Send + Sync;
+type Function<S> =
+    dyn Fn(S, Map<String, Value>, CommandContext) -> Result<CommandFuture<'static>, CommandError> + Send + Sync;
 
 impl<S> Router<S> {
     /// Creates a router without commands. `state` returns `None` once the owner of the commands has stopped.
@@ -65,17 +66,20 @@ impl<S> Router<S> {
     where
         F: Future<Output = Result<C::Answer, CommandError>> + Send + 'static,
     {
-        self.on_call(move |state, request, _| function(state, request))
+        self.on_with_context(move |state, request, _| function(state, request))
     }
 
-    /// Adds a command like [`on`](Self::on), for a function that needs the [`Call`].
+    /// Adds a command like [`on`](Self::on), for a function that needs the [`CommandContext`].
     #[must_use]
-    pub fn on_call<C: Command, F>(mut self, function: impl Fn(S, C, Call) -> F + Send + Sync + 'static) -> Self
+    pub fn on_with_context<C: Command, F>(
+        mut self,
+        function: impl Fn(S, C, CommandContext) -> F + Send + Sync + 'static,
+    ) -> Self
     where
         F: Future<Output = Result<C::Answer, CommandError>> + Send + 'static,
     {
-        let function: Box<Function<S>> = Box::new(move |state, fields, call| {
-            let answer = function(state, read_request(fields)?, call);
+        let function: Box<Function<S>> = Box::new(move |state, fields, context| {
+            let answer = function(state, read_request(fields)?, context);
             Ok(Box::pin(async move { write_json(&answer.await?) }))
         });
         self.routes.push(Route { name: C::NAME, effect: C::EFFECT, function });
@@ -91,12 +95,17 @@ impl<S> Router<S> {
 }
 
 impl<S> Commands for Router<S> {
-    fn carry_out<'c>(&'c self, command: &'c str, fields: Map<String, Value>, call: Call) -> Carrying<'c> {
+    fn carry_out<'c>(
+        &'c self,
+        command: &'c str,
+        fields: Map<String, Value>,
+        context: CommandContext,
+    ) -> CommandFuture<'c> {
         Box::pin(async move {
             let route = self.route(command)?;
             let state = (self.state)().ok_or_else(CommandError::stopping)?;
-            let carrying = (route.function)(state, fields, call)?;
-            carrying.await
+            let future = (route.function)(state, fields, context)?;
+            future.await
         })
     }
 

@@ -74,8 +74,8 @@ pub enum Full {
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
-/// use primer::{Definition, Keeping};
-/// let fleeting = Definition { sync: Keeping::Memory, ..Definition::default() };
+/// use primer::{Definition, Durability};
+/// let fleeting = Definition { sync: Durability::Memory, ..Definition::default() };
 /// let queue = node.create_queue("positions", fleeting)?;
 /// assert!(!queue.info().is_kept);
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
@@ -83,7 +83,7 @@ pub enum Full {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum Keeping {
+pub enum Durability {
     /// At once. The message is in memory only and is lost when the process ends.
     Memory,
     /// At once. The message is written with the next commit.
@@ -184,13 +184,13 @@ impl GroupDefinition {
 ///
 /// ```
 /// use std::time::Duration;
-/// use primer::{Definition, Keeping, KeyOf};
+/// use primer::{Definition, Durability, KeyOf};
 /// let by_meter = Definition {
 ///     by_key: true,
 ///     key: KeyOf::Topic,
 ///     ttl: Some(Duration::from_secs(24 * 3600)),
 ///     bind: vec!["meters/+/reading".to_owned()],
-///     sync: Keeping::Batch,
+///     sync: Durability::Batch,
 ///     ..Definition::default()
 /// };
 /// assert!(by_meter.check().is_ok());
@@ -248,7 +248,7 @@ pub struct Definition {
     pub key: KeyOf,
     /// Moment at which a message is accepted: with `batch` once it is on the disk, with `background` before that. With
     /// `memory` it is never written.
-    pub sync: Keeping,
+    pub sync: Durability,
     /// Each node of a cluster has a separate queue with this name, without copies.
     pub local: bool,
     /// Number of nodes that hold the queue, or `all`. By default as the cluster.
@@ -278,7 +278,7 @@ impl Default for Definition {
             at_most_once: false,
             by_key: false,
             key: KeyOf::Nothing,
-            sync: Keeping::Batch,
+            sync: Durability::Batch,
             bind: Vec::new(),
             local: false,
             copies: None,

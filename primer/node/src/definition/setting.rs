@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use documented::DocumentedFields;
-use primer_core::{quantity, renamed};
+use primer_core::{quantity, renamed_settings};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{DeserializeOwned, Error},
@@ -42,7 +42,7 @@ pub trait Settings: Default + Serialize + DeserializeOwned + DocumentedFields {
         if Self::FIELD_NAMES.contains(&name) {
             return Self::deserialize(json!({ name: value })).map(drop).map_err(|error| error.to_string());
         }
-        Err(match renamed::setting(name) {
+        Err(match renamed_settings::setting(name) {
             Some(new) => format!("this setting is now called `{new}`"),
             None => format!("there is no such setting; there are {}", Self::FIELD_NAMES.join(", ")),
         })

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{retained_store::RetainedStore, routes::Routes};
-use crate::{budget::Budget, clock::Clock, drops::Drops, node::Node, store::Journal};
+use crate::{budget::Budget, clock::Clock, drops::Drops, node::Node, store::NodeStorage};
 
 /// Limits of a node.
 #[derive(Debug, Clone)]
@@ -55,12 +55,12 @@ impl<S> DataPlane<S> {
     }
 
     /// Returns the durable store; `None` for a node in memory.
-    pub fn journal(&self) -> Option<&Journal> {
-        self.node.parts.services.journal()
+    pub fn storage(&self) -> Option<&NodeStorage> {
+        self.node.parts.services.storage()
     }
 
     /// Sets the durable store before anything is published. Further calls have no effect.
-    pub fn keep_in(&self, journal: Journal) {
-        self.node.parts.services.keep_in(journal);
+    pub fn keep_in(&self, storage: NodeStorage) {
+        self.node.parts.services.keep_in(storage);
     }
 }

@@ -1,9 +1,9 @@
 //! Interface for frontends: servers that put a network protocol in front of a node, as `primer-broker` does for MQTT. A
 //! program that only embeds queues does not need this module.
 //!
-//! A frontend has subscribers of its own ([`Frontend`]), offers messages to queues ([`Offering`]), and keeps the data
-//! of its protocol in a [`DataPlane`]. It reaches into the node through a [`Backend`]. An [`Ingress`] processes each
-//! publish before it is routed.
+//! A frontend has subscribers of its own ([`Frontend`]), offers messages to queues ([`OfferOptions`]), and keeps the
+//! data of its protocol in a [`DataPlane`]. It reaches into the node through a [`Backend`]. An [`Ingress`] processes
+//! each publish before it is routed.
 
 pub(crate) mod data_plane;
 pub(crate) mod lease;
@@ -22,8 +22,8 @@ pub use crate::{
     budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
     commands::{
-        Call, Caller, Carrying, Command, CommandError, Commands, DefinitionChanges, Effect, Empty, ErrorCode, Router,
-        execute, read_request, refuse, within,
+        Caller, Command, CommandContext, CommandError, CommandFuture, Commands, DefinitionChanges, Effect, Empty,
+        ErrorCode, Router, execute, read_request, refuse, within,
     },
     definition::setting::{Setting, Settings},
     drops::Drops,
@@ -34,10 +34,11 @@ pub use crate::{
         item::Sent,
     },
     node::{
-        backend::Backend, publish::Frontend, queue::backend::QueueBackend, restore::FoundQueues, transaction::Along,
+        backend::Backend, publish::Frontend, queue::backend::QueueBackend, restore::FoundQueues,
+        transaction::JointCommit,
     },
-    queue::{Deferral, InTransit, Offered, Offering, replication::replicator::QueueCopies},
-    store::{Journal, Room, eviction::Holder},
+    queue::{Deferral, InTransit, OfferOptions, Offered, replication::replicator::QueueCopies},
+    store::{NodeStorage, Room, eviction::Holder},
     table::keyed::{
         KeyedTable, Saving,
         content::FoundRows,
@@ -67,7 +68,7 @@ async fn call_with_json(
     let missing = || CommandError::not_found(format!("this broker runs without {handler}"));
     let commands = node.backend().commands(handler).ok_or_else(missing)?;
     let fields = if let Value::Object(fields) = request { fields } else { Map::new() };
-    commands.carry_out(command, fields, Call { caller: None, room }).await
+    commands.carry_out(command, fields, CommandContext { caller: None, room }).await
 }
 
 /// Waits until the changes of a command are durable.

@@ -26,7 +26,7 @@ pub struct RetainedMessage {
     pub message: Message,
     /// The QoS with which it was published.
     pub qos: u8,
-    /// The message in the journal, if stored there.
+    /// The message in the store, if stored there.
     pub kept: Option<store::StoredMessage>,
     /// Time of the publish in a cluster.
     pub stamp: Option<Box<Stamp>>,
@@ -128,8 +128,8 @@ impl RetainedStore {
         state.topics.get(message.topic()).is_none_or(|old| old.message.len() < message.len())
     }
 
-    /// Restores the previous message of a topic after the journal refused the last publish. `refused` is the position
-    /// that the new message would have had in the journal, or `None` if the publish was a deletion.
+    /// Restores the previous message of a topic after the store refused the last publish. `refused` is the position
+    /// that the new message would have had in the store, or `None` if the publish was a deletion.
     ///
     /// # Errors
     /// The topic has received another message since. Returns the message that was not restored.
@@ -338,7 +338,7 @@ mod tests {
     fn what_was_refused_gives_its_place_back() {
         let store = RetainedStore::new(9);
         let budget = Budget::new(10_000);
-        let kept = |position| Some(store::StoredMessage { position, at: primer_storage::Whereabouts::Nowhere });
+        let kept = |position| Some(store::StoredMessage { position, at: primer_storage::Location::Nowhere });
         let old = |published: Published| published.replaced;
         assert!(old(publish(&store, &budget, message("a", "first", 5), kept(1)).unwrap()).is_none());
         let used = budget.used();

@@ -20,7 +20,7 @@ pub mod frontend {
 }
 
 /// Durable store.
-pub mod journal {
+pub mod storage {
     pub use crate::store::*;
 
     /// Records of queues in the store, for programs that read or write a store without a node. `queue/record.rs` specifies

@@ -272,7 +272,7 @@ impl Appender {
         sleep(RETRY).await; // the wills of one failed switch share a wait
         self.next_forwarding.lock().take();
         let is_forwarded = outbox::await_empty(&host, &self, BEAT).await;
-        let failure = host.services.journal().and_then(|journal| journal.takes_writes().err());
+        let failure = host.services.storage().and_then(|storage| storage.takes_writes().err());
         if let Some(why) = failure.filter(|_| !is_forwarded) {
             forwarding.0.confirm(Err(why));
         }
@@ -292,7 +292,7 @@ impl Appender {
     ) -> Result<Appending, Refused> {
         let logs = host.logs();
         let bytes = submission.record.len() + submission.producer.len() + RECORD_OVERHEAD_BYTES;
-        host.services.journal().map_or(Ok(()), |journal| journal.admits())?;
+        host.services.storage().map_or(Ok(()), |storage| storage.admits())?;
         let mut state = self.state.lock();
         let limits = [
             (state.is_closed || host.services.is_stopping(), Refused::Stopping),
@@ -450,7 +450,7 @@ impl Appender {
             Fallback::Discard => Ok(Copies::Enough),
             // The local disk may be the cause, and its refusal says more.
             Fallback::Refuse(Refused::LogBlocked) => {
-                host.services.journal().map_or(Ok(()), |journal| journal.admits()).and(Err(Refused::LogBlocked))
+                host.services.storage().map_or(Ok(()), |storage| storage.admits()).and(Err(Refused::LogBlocked))
             }
             Fallback::Refuse(why) => Err(why),
             Fallback::Outbox => {
@@ -474,8 +474,8 @@ impl Appender {
             let until = {
                 let mut state = self.state.lock();
                 let open = state.chunks.front().filter(|_| state.chunks.len() == 1 && !host.services.is_stopping());
-                let wait = host.services.journal().zip(open).map(|(journal, chunk)| {
-                    journal.store().gather_time(chunk.patience.unwrap_or(Patience::Patient), chunk.confirmations.len())
+                let wait = host.services.storage().zip(open).map(|(storage, chunk)| {
+                    storage.store().gather_time(chunk.patience.unwrap_or(Patience::Patient), chunk.confirmations.len())
                 });
                 let until = wait.map(|wait| began + wait).filter(|until| Instant::now() < *until);
                 state.is_gathering = until.is_some();

@@ -8,7 +8,7 @@ use primer_mesh::log::wire::Layout;
 use serde::{Deserialize, Serialize};
 
 use super::{error::LogError, limits::NAME_BYTES_MAX};
-use crate::definition::{Definition, DefinitionError, GroupDefinition, Keeping, KeyOf, setting};
+use crate::definition::{Definition, DefinitionError, Durability, GroupDefinition, KeyOf, setting};
 
 /// Path of a record to the replicas. Both are equally safe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ pub struct LogDefinition {
     pub replication: Replication,
     /// Moment at which a node without a cluster accepts a record: with `batch` once it is on the disk, with
     /// `background` before that.
-    pub sync: Keeping,
+    pub sync: Durability,
     /// Policy for bound publishes while the log is out of reach: `queue` them at the node, or `reject` them.
     pub when_blocked: WhenBlocked,
     /// Key of records that set none: `nothing`, `topic`, `publisher`, or `property:NAME` for a header.
@@ -91,7 +91,7 @@ impl Default for LogDefinition {
             max_messages: None,
             copies: 2,
             replication: Replication::Chain,
-            sync: Keeping::Batch,
+            sync: Durability::Batch,
             bind: Vec::new(),
             when_blocked: WhenBlocked::Queue,
             key: KeyOf::Nothing,
@@ -131,7 +131,7 @@ impl LogDefinition {
             (self.max_bytes < 4_096, "max_bytes", "a log holds at least 4 KiB"),
             (self.max_messages == Some(0), "max_messages", "a log holds at least one record"),
             (!(1..=5).contains(&self.copies), "copies", "a log has 1 to 5 copies"),
-            (self.sync == Keeping::Memory, "sync", "a log has `batch` or `background`"),
+            (self.sync == Durability::Memory, "sync", "a log has `batch` or `background`"),
             (self.bind.iter().any(|filter| filter.split('/').count() > 100), "bind", "a filter has at most 100 levels"),
         ];
         match faults.into_iter().find(|(is_so, ..)| *is_so) {

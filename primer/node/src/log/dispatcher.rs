@@ -1,4 +1,4 @@
-//! Task of a consumer group: reads the log, answers consumers, and commits the progress. [`Dispatching`] makes the
+//! Task of a consumer group: reads the log, answers consumers, and commits the progress. [`GroupDispatcher`] makes the
 //! decisions.
 
 use std::{
@@ -16,8 +16,8 @@ use primer_core::{
     queue::name::DEAD_OF_LOG,
 };
 use primer_mesh::log::{
-    consumer_group::{Dispatching, Keeping, Source, split_key},
-    dispatcher::Death,
+    consumer_group::{GroupDispatcher, ProgressSave, Source, split_key},
+    dispatcher::DeadRecordReason,
     encoded::Row,
     query::{Answer, Dispatch, Page, Pull, fault},
     wire::{Progress, Put},
@@ -49,7 +49,7 @@ type Asker = oneshot::Sender<Answer>;
 struct GroupTask {
     logs: Arc<Logs>,
     log: Arc<SharedLog>,
-    machine: Dispatching<Asker>,
+    machine: GroupDispatcher<Asker>,
     keys: HashState,
     charge: KeptCharge,
     /// Held while acknowledgements are not committed.
@@ -79,7 +79,7 @@ fn inbox_at_head<'d>(
     let entry = log.state.lock().group_entry(group)?;
     inboxes.retain(|_, inbox| !inbox.is_closed());
     Ok(inboxes.entry(group.to_owned()).or_insert_with(|| {
-        let machine = Dispatching::at_head(&log.state.lock(), group, entry, random());
+        let machine = GroupDispatcher::at_head(&log.state.lock(), group, entry, random());
         GroupTask::start(logs, log, machine)
     }))
 }
@@ -96,7 +96,7 @@ fn provisional_inbox<'d>(
     if !is_running || !log.state.lock().continues_provisional(now_ms, group) {
         // The consumer of a group that the log has sends an empty progress.
         let is_new = *if_new != Progress::default() && !log.state.lock().provisional.has_group(group);
-        let machine = Dispatching::provisional(now_ms, &mut log.state.lock(), group, if_new, random);
+        let machine = GroupDispatcher::provisional(now_ms, &mut log.state.lock(), group, if_new, random);
         inboxes.insert(group.to_owned(), GroupTask::start(logs, log, machine.ok_or(fault::NOT_NOW)?));
         if is_new {
             logs.spawn(create_after_outage(Arc::clone(logs), Arc::clone(log), group.to_owned(), if_new.clone()));
@@ -123,7 +123,7 @@ async fn create_after_outage(logs: Arc<Logs>, log: Arc<SharedLog>, group: String
 
 impl GroupTask {
     /// Starts the task.
-    fn start(logs: &Arc<Logs>, log: &Arc<SharedLog>, machine: Dispatching<Asker>) -> DispatcherInbox {
+    fn start(logs: &Arc<Logs>, log: &Arc<SharedLog>, machine: GroupDispatcher<Asker>) -> DispatcherInbox {
         let task = Self {
             logs: Arc::clone(logs),
             log: Arc::clone(log),
@@ -233,12 +233,12 @@ impl GroupTask {
         let round = self.machine.dispatch(now_ms, is_flushing);
         self.machine.publish(&mut self.log.state.lock());
         self.charge.keep(&self.logs.budget, self.machine.bytes(), 0);
-        if let Keeping::Commit(Put { entry, expected }) = &round.keeping
+        if let ProgressSave::Commit(Put { entry, expected }) = &round.save
             && self.logs.put(&self.log, entry.clone(), expected.clone()).await != Ok(true)
         {
             return false;
         }
-        if round.keeping != Keeping::Deferred {
+        if round.save != ProgressSave::Deferred {
             self.unfinished = None;
         }
         for (asker, answer) in self.machine.answer(now_ms, round) {
@@ -253,8 +253,8 @@ impl GroupTask {
         if self.machine.dead(now_ms).next().is_none() {
             return;
         }
-        let letter = |(dispatch, death, failed): (&Dispatch, _, _)| {
-            Some((dispatch.offset, self.dead_letter(dispatch, death, failed)?))
+        let letter = |(dispatch, cause, failed): (&Dispatch, _, _)| {
+            Some((dispatch.offset, self.dead_letter(dispatch, cause, failed)?))
         };
         let (offsets, letters): (Vec<u64>, Vec<_>) = self.machine.dead(now_ms).filter_map(letter).unzip();
         let Some(host) = self.logs.host() else { return };
@@ -270,7 +270,7 @@ impl GroupTask {
     fn dead_letter(
         &self,
         dispatch: &Dispatch,
-        death: &Death,
+        cause: &DeadRecordReason,
         deliveries: u32,
     ) -> Option<(message::Message, DeadLetter, Option<String>)> {
         let record = Record::decode((dispatch.offset, dispatch.unix_ms, dispatch.record.clone()))?;
@@ -280,10 +280,10 @@ impl GroupTask {
             let _ = put(&mut properties, Property::User("primer-offset", &dispatch.offset.to_string()));
         }
         properties.extend_from_slice(record.message().properties());
-        let (reason, why) = match death {
-            Death::Rejected(why) => (REASONS[0], why.clone()),
-            Death::Deliveries => (REASONS[1], None),
-            Death::Declined => {
+        let (reason, why) = match cause {
+            DeadRecordReason::Rejected(why) => (REASONS[0], why.clone()),
+            DeadRecordReason::Deliveries => (REASONS[1], None),
+            DeadRecordReason::Declined => {
                 (REASONS[0], Some("no consumer of the group may read the topic: give the group a filter".to_owned()))
             }
         };

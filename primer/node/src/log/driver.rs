@@ -11,7 +11,7 @@ use primer_mesh::log::{
     limits::{BLOCKED_MS, STALL_MS},
     query::{Answer, Frame, Query, fault},
     wire::{Layout, LogId, Message},
-    write_schedule::{Pace, Turn},
+    write_schedule::{Turn, WriteSchedule},
 };
 use primer_storage::history::{self, History, MemoryDisk};
 use tokio::{
@@ -28,9 +28,9 @@ use super::{
     stored::{Commit, Places, Restored},
 };
 use crate::{
-    definition::Keeping,
+    definition::Durability,
     log::host::LogHost,
-    store::{Disk, Journal, Store, Sync},
+    store::{Disk, NodeStorage, Store, Sync},
     system::random,
 };
 
@@ -45,7 +45,7 @@ pub(crate) struct Driver {
     shared: BTreeMap<LogId, Arc<SharedLog>>,
     waiting: Vec<(LogId, Admitted, oneshot::Sender<Answer>)>,
     flushes: Vec<oneshot::Sender<()>>,
-    pace: Pace,
+    schedule: WriteSchedule,
     /// True while the files do not take the records of the store.
     is_backlogged: bool,
 }
@@ -53,10 +53,10 @@ pub(crate) struct Driver {
 impl Driver {
     /// Opens the files of the logs, and publishes the logs.
     pub(super) fn new(host: &Arc<LogHost>, restored: Restored) -> Box<Self> {
-        let Restored { identity, standing, generations, replicas, places } = restored;
+        let Restored { identity, hard_state, generations, replicas, places } = restored;
         let logs = Arc::clone(host.logs());
-        let journal = host.services.journal();
-        let disk = journal.map_or_else(|| Arc::new(MemoryDisk::default()) as _, |journal| Arc::clone(&journal.disk));
+        let storage = host.services.storage();
+        let disk = storage.map_or_else(|| Arc::new(MemoryDisk::default()) as _, |storage| Arc::clone(&storage.disk));
         let names = disk.list().unwrap_or_default();
         let mut shared = BTreeMap::new();
         for id in
@@ -67,7 +67,7 @@ impl Driver {
         for (id, log) in &shared {
             if let Some(replica) = replicas.get(id) {
                 log.state.lock().restore(replica.checkpoint.committed, &replica.batches);
-            } else if !standing.voter.decided.voters.is_empty() {
+            } else if !hard_state.voter.decided.voters.is_empty() {
                 tracing::warn!(
                     "The files log-{id:016x}-*.log belong to no known log. Delete them if they are not needed"
                 );
@@ -76,11 +76,17 @@ impl Driver {
         let mut incarnations = incarnations::begin(&logs, identity, &generations);
         shared.values().for_each(|log| log.state.lock().must_reconcile = incarnations.identity.must_reconcile);
         incarnations.own.is_stuck = incarnations.identity.must_reconcile;
-        if standing.voter.decided.rank.is_shared && host.services.journal().is_some_and(|journal| journal.is_damaged) {
+        if hard_state.voter.decided.rank.is_shared && host.services.storage().is_some_and(|storage| storage.is_damaged)
+        {
             incarnations.renew(random());
         }
-        let machine =
-            LogNode::new(logs.clock.now_ms(), incarnations.own.incarnation, incarnations.own.start, standing, replicas);
+        let machine = LogNode::new(
+            logs.clock.now_ms(),
+            incarnations.own.incarnation,
+            incarnations.own.start,
+            hard_state,
+            replicas,
+        );
         let (waiting, flushes) = Default::default();
         let mut driver = Box::new(Self {
             logs,
@@ -91,7 +97,7 @@ impl Driver {
             shared,
             waiting,
             flushes,
-            pace: Pace::default(),
+            schedule: WriteSchedule::default(),
             is_backlogged: false,
         });
         driver.look(host);
@@ -105,7 +111,7 @@ impl Driver {
     pub(super) async fn run(mut self: Box<Self>) {
         while let Some(host) = self.logs.host() {
             self.turn(&host).await;
-            let is_idle = host.services.cluster().is_none() && !self.pace.has_deferred();
+            let is_idle = host.services.cluster().is_none() && !self.schedule.has_deferred();
             drop(host);
             // New work and the end of the pause both lead to the next turn.
             let _ = timeout(if is_idle { BEAT } else { TICK }, self.logs.has_inputs.notified()).await;
@@ -121,8 +127,11 @@ impl Driver {
         self.incarnations.own.wants_directory |= inputs.iter().any(|input| matches!(input, Input::Found));
         self.incarnations.own.wants_directory |= host.services.cluster().is_none() && !self.shared.is_empty();
         self.incarnations.own.wants_directory &= self.machine.directory().voters.is_empty();
-        let turn =
-            self.pace.plan(now_ms, deferred, self.incarnations.own.wants_directory || inputs.iter().any(is_stranger));
+        let turn = self.schedule.plan(
+            now_ms,
+            deferred,
+            self.incarnations.own.wants_directory || inputs.iter().any(is_stranger),
+        );
         if turn == Turn::Tick {
             self.tick(host, now_ms);
         }
@@ -141,7 +150,7 @@ impl Driver {
         }
         let packets = self.machine.send(self.logs.clock.now_ms());
         // Readers see no record that a crash can take back.
-        if !self.pace.has_deferred() {
+        if !self.schedule.has_deferred() {
             self.publish(); // before other nodes hear that this one knows a log
         }
         for (to, packet) in packets {
@@ -155,8 +164,8 @@ impl Driver {
         let Input::Request(query, _) = input else { return None };
         let log = &query.log;
         let append = query.append.as_ref()?;
-        let is_lazy = host.services.journal()?.store().options().sync == Sync::Background
-            || self.shared.get(log)?.definition().sync == Keeping::Background;
+        let is_lazy = host.services.storage()?.store().options().sync == Sync::Background
+            || self.shared.get(log)?.definition().sync == Durability::Background;
         let may_wait = is_lazy
             && host.services.cluster().is_none()
             && !append.records.is_empty()
@@ -309,20 +318,20 @@ impl Driver {
 
     async fn write(&mut self, host: &Arc<LogHost>, may_skip_sync: bool) {
         let writes = self.machine.take_writes();
-        if let Some(journal) = host.services.journal() {
+        if let Some(storage) = host.services.storage() {
             // A node without logs writes nothing, and has a new incarnation at each start.
-            let has_logs = writes.standing.is_some() || !self.machine.directory().voters.is_empty();
+            let has_logs = writes.hard_state.is_some() || !self.machine.directory().voters.is_empty();
             let identity =
                 (has_logs && std::mem::take(&mut self.incarnations.has_changed)).then_some(&self.incarnations.identity);
-            let has_only_records = identity.is_none() && writes.standing.is_none() && writes.deleted.is_empty();
-            let mut commits = self.places.plan(journal.store(), identity, &writes);
+            let has_only_records = identity.is_none() && writes.hard_state.is_none() && writes.deleted.is_empty();
+            let mut commits = self.places.plan(storage.store(), identity, &writes);
             let counted = commits.first_mut().filter(|_| host.services.cluster().is_some());
             let is_counted = counted.is_some();
             if let Some(first) = counted {
                 self.places.add_generations(first, &self.logs.generations.lock().next_to_store());
             }
             for commit in commits {
-                self.commit(host, journal, commit, may_skip_sync && has_only_records).await;
+                self.commit(host, storage, commit, may_skip_sync && has_only_records).await;
             }
             if is_counted {
                 self.logs.generations.lock().advance();
@@ -346,8 +355,8 @@ impl Driver {
     }
 
     /// Repeats a commit until the disk takes it. Other nodes meanwhile treat this one as failed.
-    async fn commit(&mut self, host: &Arc<LogHost>, journal: &Journal, mut commit: Commit, skips_sync: bool) {
-        let store = journal.store();
+    async fn commit(&mut self, host: &Arc<LogHost>, storage: &NodeStorage, mut commit: Commit, skips_sync: bool) {
+        let store = storage.store();
         let began_ms = self.logs.clock.now_ms();
         let submit = if skips_sync { Store::write } else { Store::submit };
         let mut id = submit(store, self.places.draft(&mut commit));
@@ -358,7 +367,7 @@ impl Driver {
                 Ok(false) => {
                     self.note_stuck(host, 0);
                     sleep(BEAT / 2).await;
-                    if journal.admits().is_ok() || commit.has_no_batches() {
+                    if storage.admits().is_ok() || commit.has_no_batches() {
                         id = store.submit(self.places.draft(&mut commit));
                     }
                 }

@@ -13,7 +13,7 @@ use futures_core::Stream;
 use primer_core::{
     address::Start,
     queue::{GroupOptions, Mode, Order, name},
-    shares::{PartyId, has_share_of},
+    shares::{TenantId, has_share_of},
 };
 use primer_mesh::log::{
     GROUP,
@@ -104,7 +104,7 @@ impl LogGroup {
     /// # Errors
     /// Fails as [`consume`](Self::consume) does.
     pub fn consume_with(&self, options: ConsumeOptions) -> Result<LogConsumer, LogError> {
-        self.check(options.party)?;
+        self.check(options.tenant)?;
         let prefetch = options.prefetch.clamp(1, WINDOW_RECORDS_MAX as u32);
         let member = Arc::new(Member {
             group: self.clone(),
@@ -144,12 +144,12 @@ impl LogGroup {
     /// # Cancel safety
     /// If the future is dropped, the change may still be made.
     pub async fn reset(&self, start: Start) -> Result<u64, LogError> {
-        self.check(PartyId::NOBODY)?;
+        self.check(TenantId::NOBODY)?;
         let log = self.logs.find(&self.log).await?;
         let old = self.progress(&log).await?.filter(|_| self.options.is_none());
         let mut new = self.first_progress(&log, Start::Offset(self.logs.resolve_within(&log, start).await?)).await?;
         old.into_iter().for_each(|old| (new.is_at_most_once, new.is_by_key) = (old.is_at_most_once, old.is_by_key));
-        self.make_room(&log, PartyId::NOBODY).await?;
+        self.make_room(&log, TenantId::NOBODY).await?;
         self.logs.put(&log, Entry::of(self.entry_key(), &new), None).await.map(|_| new.next)
     }
 
@@ -181,7 +181,7 @@ impl LogGroup {
         !is_at_most_once && !definition.of_group(&self.name).needs_explicit_ack()
     }
 
-    fn check(&self, party: PartyId) -> Result<(), LogError> {
+    fn check(&self, tenant: TenantId) -> Result<(), LogError> {
         name::check_group(&self.name).map_err(|why| DefinitionError { field: "group", why: why.to_string() })?;
         if self.start == Start::Last {
             return Err(LogError::NoOffset);
@@ -189,20 +189,20 @@ impl LogGroup {
         let is_full = |log: Arc<SharedLog>| {
             let state = log.state.lock();
             let is_new = state.is_member && !state.groups.contains_key(&self.key());
-            is_new && to_replace(&state.status(), party).is_err()
+            is_new && to_replace(&state.status(), tenant).is_err()
         };
         let log = self.logs.catalog.borrow().named(&self.log);
         if log.is_some_and(is_full) { Err(LogError::TooMany("groups")) } else { Ok(()) }
     }
 
     /// Removes an abandoned group if this one is new, and needs its place.
-    async fn make_room(&self, log: &SharedLog, party: PartyId) -> Result<(), LogError> {
+    async fn make_room(&self, log: &SharedLog, tenant: TenantId) -> Result<(), LogError> {
         for _ in 0..REMOVAL_ATTEMPTS {
             let status = self.logs.status(log).await?;
             if status.groups.iter().any(|group| group.name == self.key()) {
                 return Ok(());
             }
-            let Some(abandoned) = to_replace(&status, party)? else { return Ok(()) };
+            let Some(abandoned) = to_replace(&status, tenant)? else { return Ok(()) };
             let removal = Entry { key: format!("{GROUP}{}", abandoned.name), value: Bytes::new() };
             if self.logs.put(log, removal, Some(abandoned.progress.clone())).await? {
                 tracing::info!("The group {:?} of the log {:?} ends: it is not in use", abandoned.name, self.log);
@@ -239,16 +239,16 @@ impl LogGroup {
     }
 }
 
-/// Returns the group that makes way for a new group of `party`; `None` if there is room.
+/// Returns the group that makes way for a new group of `tenant`; `None` if there is room.
 ///
 /// That is a group without consumers that has never acknowledged a record, as in a queue, or whose position retention
-/// has passed. A party that has its share of the groups can only replace its own. Otherwise the party with the most
+/// has passed. A tenant that has its share of the groups can only replace its own. Otherwise the tenant with the most
 /// groups loses one.
-fn to_replace(status: &Status, party: PartyId) -> Result<Option<&GroupStatus>, LogError> {
+fn to_replace(status: &Status, tenant: TenantId) -> Result<Option<&GroupStatus>, LogError> {
     let groups = &status.groups;
     let progress = |group: &GroupStatus| Progress::decode(&*group.progress).unwrap_or_default();
-    let creator = |group: &GroupStatus| PartyId::from_bits(progress(group).creator);
-    let has_share = has_share_of(party, GROUPS_MAX, groups.iter().map(creator));
+    let creator = |group: &GroupStatus| TenantId::from_bits(progress(group).creator);
+    let has_share = has_share_of(tenant, GROUPS_MAX, groups.iter().map(creator));
     if groups.len() < GROUPS_MAX && !has_share {
         return Ok(None);
     }
@@ -261,7 +261,7 @@ fn to_replace(status: &Status, party: PartyId) -> Result<Option<&GroupStatus>, L
         let is_passed = next < status.first;
         group.consumers == 0 && (is_unused || is_passed)
     };
-    let eligible = groups.iter().filter(is_abandoned).filter(|group| !has_share || creator(group) == party);
+    let eligible = groups.iter().filter(is_abandoned).filter(|group| !has_share || creator(group) == tenant);
     let found = eligible.max_by_key(|group| groups.iter().filter(|other| creator(other) == creator(group)).count());
     found.map(Some).ok_or(LogError::TooMany("groups"))
 }
@@ -282,9 +282,9 @@ impl Member {
                     return Ok((log, None));
                 }
                 let mut first = group.first_progress(&log, start).await?;
-                first.creator = self.options.party.to_bits();
+                first.creator = self.options.tenant.to_bits();
                 first.first = Some(first.next);
-                group.make_room(&log, self.options.party).await?;
+                group.make_room(&log, self.options.tenant).await?;
                 match logs.create_group(&log, &group.key(), &first).await {
                     Err(LogError::Blocked) if self.is_provisional(&log) => Ok((log, Some(first))),
                     created => created.map(|()| (log, None)),
@@ -487,7 +487,7 @@ mod tests {
     use super::*;
 
     fn unused(name: String, user: &str) -> GroupStatus {
-        let progress = Progress { creator: PartyId::named(user).to_bits(), first: Some(0), ..Progress::default() };
+        let progress = Progress { creator: TenantId::named(user).to_bits(), first: Some(0), ..Progress::default() };
         GroupStatus { name, progress: progress.encode_to_vec().into(), ..GroupStatus::default() }
     }
 
@@ -496,7 +496,7 @@ mod tests {
         let mut groups = vec![unused("of-ann".into(), "ann"), unused("of-eve".into(), "eve")];
         groups.extend((2..GROUPS_MAX).map(|number| unused(format!("rule.{number}"), "eve")));
         let status = Status { groups, ..Status::default() };
-        assert_eq!(to_replace(&status, PartyId::named("bob")).unwrap().unwrap().name, "of-eve");
+        assert_eq!(to_replace(&status, TenantId::named("bob")).unwrap().unwrap().name, "of-eve");
     }
 
     /// Regression: 64 groups that had worked once closed a log to new groups for good.
@@ -507,10 +507,10 @@ mod tests {
             GroupStatus { name: format!("g{number}"), progress: progress.encode_to_vec().into(), consumers: 0 }
         };
         let mut status = Status { first: 100, groups: (0..GROUPS_MAX).map(group).collect(), ..Status::default() };
-        assert!(to_replace(&status, PartyId::NOBODY).is_err());
+        assert!(to_replace(&status, TenantId::NOBODY).is_err());
         status.first = 101;
-        assert_eq!(to_replace(&status, PartyId::NOBODY).unwrap().unwrap().name, "g0");
+        assert_eq!(to_replace(&status, TenantId::NOBODY).unwrap().unwrap().name, "g0");
         status.groups[0].consumers = 1;
-        assert!(to_replace(&status, PartyId::NOBODY).is_err());
+        assert!(to_replace(&status, TenantId::NOBODY).is_err());
     }
 }

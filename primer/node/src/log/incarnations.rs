@@ -1,7 +1,7 @@
 //! Connects the [`Incarnations`] of a node to its store and its cluster.
 
 use primer_mesh::log::{
-    Generations, Incarnations, Reach, Surroundings,
+    ClusterSnapshot, Generations, Incarnations, Reach,
     query::Frame,
     wire::{Identity, StoredGenerations},
 };
@@ -33,19 +33,19 @@ pub(super) fn look(incarnations: &mut Incarnations, host: &Arc<LogHost>) -> Reac
     let has_met_all = host.tables.value(OWN_TABLE, HAS_MET_ALL).is_some();
     incarnations.own.is_new = !incarnations.own.is_first && !has_met_all;
     let membership = cluster.map(|cluster| cluster.membership());
-    let surroundings = cluster.zip(membership.as_deref()).map(|(cluster, membership)| Surroundings {
+    let snapshot = cluster.zip(membership.as_deref()).map(|(cluster, membership)| ClusterSnapshot {
         members: membership.members(),
         absent: &membership.queues().absent,
         is_ready: cluster.is_ready(),
         voters_max: cluster.voters(),
     });
-    let told = surroundings.and_then(|cluster| cluster.members.first()?.logs);
+    let told = snapshot.and_then(|cluster| cluster.members.first()?.logs);
     if let Some(cluster) = cluster.filter(|_| incarnations.is_durable && told != Some(incarnations.own)) {
         cluster.change_member(|member| member.logs = Some(incarnations.own));
     }
 
     let is_removed = |id: NodeId| host.tables.value(REMOVED, &id.to_string()).is_some();
-    let reach = incarnations.look(logs.clock.now_ms(), surroundings, is_removed);
+    let reach = incarnations.look(logs.clock.now_ms(), snapshot, is_removed);
     for (id, part) in &reach.outdated {
         logs.send_to(*id, Frame { to: part.incarnation, start: part.start, is_outdated: true, ..Frame::default() });
     }

@@ -1,4 +1,4 @@
-//! State and figures of logs, for people.
+//! State and statistics of logs, for people.
 
 use primer_core::queue::name::DEAD_OF_LOG;
 use primer_mesh::log::{

@@ -228,7 +228,7 @@ impl Logs {
 
     /// Returns the maximum number of bytes of a record. A request has as many at most.
     pub(super) fn record_bytes_max(&self) -> usize {
-        let of_store = self.host().and_then(|host| Some(host.services.journal()?.store().draft_bytes_max() / 2));
+        let of_store = self.host().and_then(|host| Some(host.services.storage()?.store().draft_bytes_max() / 2));
         of_store.unwrap_or(RECORD_BYTES_MAX).min(RECORD_BYTES_MAX)
     }
 
@@ -650,7 +650,7 @@ impl Logs {
     pub(super) async fn sync(&self) -> bool {
         let host = self.host();
         let unsynced = *self.unsynced.lock();
-        match host.filter(|host| host.services.journal().is_some_and(|journal| !journal.store().is_synced(unsynced))) {
+        match host.filter(|host| host.services.storage().is_some_and(|storage| !storage.store().is_synced(unsynced))) {
             Some(host) => host.services.sync().await.is_ok(),
             None => true,
         }

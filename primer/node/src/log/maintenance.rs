@@ -85,7 +85,7 @@ pub(super) async fn run(logs: Arc<Logs>) {
         }
         let in_memory = |log: &Arc<SharedLog>| {
             let state = log.state.lock();
-            state.recent_bytes() + if host.services.journal().is_none() { state.file_bytes as usize } else { 0 }
+            state.recent_bytes() + if host.services.storage().is_none() { state.file_bytes as usize } else { 0 }
         };
         charge.set(&logs.budget, all.iter().map(in_memory).sum());
         drop((host, all));
@@ -133,12 +133,12 @@ fn expiry(
 /// Returns the disk limit, or the share of the memory that stands for it.
 fn limit(host: &Arc<LogHost>) -> u64 {
     host.services
-        .journal()
-        .map_or(host.services.budget.limit() as u64 / 4, |journal| journal.store().options().budget_bytes)
+        .storage()
+        .map_or(host.services.budget.limit() as u64 / 4, |storage| storage.store().options().budget_bytes)
 }
 
 fn room(host: &Arc<LogHost>) -> Room {
-    let of_store = host.services.journal().map_or(0, |journal| journal.store().figures().file_bytes);
+    let of_store = host.services.storage().map_or(0, |storage| storage.store().stats().file_bytes);
     let used = host.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
     Room::new(limit(host), of_store, used)
 }
@@ -188,7 +188,7 @@ pub(super) async fn write(host: &Arc<LogHost>, log: &Arc<SharedLog>, rows: Vec<R
     });
     written
         .await
-        .map(|bytes| host.services.journal().into_iter().for_each(|journal| journal.store().count_written(bytes)))
+        .map(|bytes| host.services.storage().into_iter().for_each(|storage| storage.store().count_written(bytes)))
 }
 
 /// Reports the records that the files of a lone node should have, and lack. A start cannot tell damage in an open file

@@ -11,7 +11,7 @@ use primer_mesh::log::{
     encoded::{self, Row},
     limits::{BLOCK_BYTES, FILE_BYTES_MAX, MOVE_BYTES, RETENTION_STEPS},
     query::Page,
-    wire::{Bytes, Checkpoint, Directory, Entry, Identity, Layout, Mark, Message, Standing, Voter},
+    wire::{Bytes, Checkpoint, Directory, Entry, HardState, Identity, Layout, Mark, Message, Voter},
 };
 use primer_storage::history::History;
 
@@ -191,13 +191,16 @@ impl LogImport {
         if self.logs.is_empty() {
             return Vec::new();
         }
-        let standing =
-            Standing { voter: Voter { decided: self.directory.clone(), ..Voter::default() }, orphans: Vec::new() };
+        let hard_state =
+            HardState { voter: Voter { decided: self.directory.clone(), ..Voter::default() }, orphans: Vec::new() };
         let replicas = self.logs.iter_mut().map(|(_, write)| std::mem::take(write)).collect();
         let identity = Identity { incarnation: self.directory.founder, ..Identity::default() };
         let mut places = Places::default();
-        let mut commits =
-            places.plan(store, Some(&identity), &Writes { standing: Some(standing), replicas, deleted: Vec::new() });
+        let mut commits = places.plan(
+            store,
+            Some(&identity),
+            &Writes { hard_state: Some(hard_state), replicas, deleted: Vec::new() },
+        );
         commits.iter_mut().map(|commit| places.draft(commit)).collect()
     }
 

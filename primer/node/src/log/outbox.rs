@@ -12,7 +12,7 @@ use primer_core::{
         Position,
         name::{DEFAULT_GROUP, OUTBOX},
     },
-    shares::PartyId,
+    shares::TenantId,
 };
 use primer_mesh::log::{
     appending, encoded,
@@ -137,7 +137,7 @@ async fn drain(host: &Arc<LogHost>, appender: &Appender) -> Option<()> {
     let _guard = appender.draining.try_lock().ok()?;
     let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(PREFETCH as u32) };
     let queue = find(host, &appender.log)?;
-    let mut consumer = Group::open(&host.queues, &queue, DEFAULT_GROUP, None, false, PartyId::NOBODY)
+    let mut consumer = Group::open(&host.queues, &queue, DEFAULT_GROUP, None, false, TenantId::NOBODY)
         .ok()?
         .consume_with(options)
         .ok()?;

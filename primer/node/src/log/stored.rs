@@ -1,7 +1,7 @@
 //! Logs in the store. Values are encoded as in `primer_mesh::log::wire`.
 //!
 //! ```text
-//! queue "L"          entries "i" `Identity`, "s" `Standing`, "g" `StoredGenerations`
+//! queue "L"          entries "i" `Identity`, "s" `HardState`, "g" `StoredGenerations`
 //! queue "l" u64 id   entry "" `Checkpoint`, the entries of the log, a message for each recent `Batch`
 //! ```
 
@@ -13,11 +13,10 @@ use std::{
 
 use primer_mesh::log::{
     ReplicaWrite, StoredReplica, Writes, encoded,
-    wire::{Batch, Bytes, Entry, Identity, Layout, LogId, Message, Standing, StoredGenerations},
+    wire::{Batch, Bytes, Entry, HardState, Identity, Layout, LogId, Message, StoredGenerations},
 };
 use primer_storage::{
-    Change, Destinations, Draft, Patience, QueueId, Store, StoreState, Stored, Sync, Ticket, Whereabouts,
-    history::History,
+    Change, Destinations, Draft, Location, Patience, QueueId, Store, StoreState, Stored, Sync, Ticket, history::History,
 };
 
 use super::{
@@ -32,19 +31,19 @@ const LOG: &[u8] = b"l";
 
 const IDENTITY: &[u8] = b"i";
 
-const STANDING: &[u8] = b"s";
+const HARD_STATE: &[u8] = b"s";
 
 const GENERATIONS: &[u8] = b"g";
 
 /// Batches of logs, collected while the store is opened.
 #[derive(Debug, Default)]
-pub struct FoundBatches(BTreeMap<QueueId, BTreeMap<u64, (Whereabouts, Batch)>>);
+pub struct FoundBatches(BTreeMap<QueueId, BTreeMap<u64, (Location, Batch)>>);
 
 /// All that the store has about logs.
 #[derive(Debug, Default)]
 pub(super) struct Restored {
     pub(super) identity: Option<Identity>,
-    pub(super) standing: Standing,
+    pub(super) hard_state: HardState,
     pub(super) generations: StoredGenerations,
     pub(super) replicas: BTreeMap<LogId, StoredReplica>,
     pub(super) places: Places,
@@ -62,7 +61,7 @@ struct LogPlace {
     queue: QueueId,
     next: u64,
     /// Index, position and place of each batch.
-    batches: VecDeque<(u64, u64, Whereabouts)>,
+    batches: VecDeque<(u64, u64, Location)>,
     /// Index up to which the records are in files.
     moved: u64,
 }
@@ -81,7 +80,7 @@ impl FoundBatches {
     pub fn take(&mut self, state: &StoreState, stored: &Stored<'_>) -> bool {
         let is_of_log = state.queue(stored.queue).is_some_and(|queue| queue.name.starts_with(LOG));
         if is_of_log {
-            let at = Whereabouts::At { sequence: stored.sequence, len: stored.len };
+            let at = Location::At { sequence: stored.sequence, len: stored.len };
             self.0
                 .entry(stored.queue)
                 .or_default()
@@ -97,7 +96,7 @@ impl FoundBatches {
             if *known.name == *COMMON {
                 restored.places.common = Some(queue);
                 restored.identity = Identity::decode(value(IDENTITY)).ok().filter(|identity| identity.incarnation != 0);
-                restored.standing = Standing::decode(value(STANDING)).unwrap_or_default();
+                restored.hard_state = HardState::decode(value(HARD_STATE)).unwrap_or_default();
                 restored.generations = StoredGenerations::decode(value(GENERATIONS)).unwrap_or_default();
             }
             let Some(id) = known.name.strip_prefix(LOG).and_then(|id| id.try_into().ok()).map(u64::from_le_bytes)
@@ -157,12 +156,12 @@ impl FoundBatches {
                 is_current: replica.checkpoint.epoch > 0 && replica.checkpoint.epoch + 1 >= layout.epoch,
                 epoch: replica.checkpoint.epoch,
                 first: u64::decode(replica.entries.get(primer_mesh::log::TRIM)).unwrap_or(0),
-                is_only_copy: !restored.standing.voter.decided.rank.is_shared,
+                is_only_copy: !restored.hard_state.voter.decided.rank.is_shared,
                 recent: encoded::rows(replica.batches.iter()).collect(),
                 history: History::open(Arc::clone(disk), layout.id, &names),
             }
         };
-        Ok(restored.standing.voter.decided.logs.iter().map(log).collect())
+        Ok(restored.hard_state.voter.decided.logs.iter().map(log).collect())
     }
 }
 
@@ -199,7 +198,7 @@ impl Places {
         let mut first = Commit::default();
         for (key, value) in [
             (IDENTITY, identity.map(Message::encode_to_vec)),
-            (STANDING, writes.standing.as_ref().map(Message::encode_to_vec)),
+            (HARD_STATE, writes.hard_state.as_ref().map(Message::encode_to_vec)),
         ] {
             let Some(value) = value else { continue };
             let queue = *self.common.get_or_insert_with(|| first.define(store, COMMON));
@@ -269,22 +268,22 @@ impl Places {
         for change in &mut commit.changes {
             draft.change(change.clone());
             if let Change::Gone { at, .. } = change {
-                *at = Whereabouts::Nowhere; // also a commit that fails releases the record
+                *at = Location::Nowhere; // also a commit that fails releases the record
             }
         }
         let is_refused =
-            |(.., at): &mut (u64, u64, Whereabouts)| matches!(at, Whereabouts::With(ticket) if ticket.is_withdrawn());
+            |(.., at): &mut (u64, u64, Location)| matches!(at, Location::With(ticket) if ticket.is_withdrawn());
         for (log, index, bytes) in &commit.batches {
             let Some(place) = self.logs.get_mut(log) else { continue };
             while let Some((_, position, _)) = place.batches.pop_back_if(is_refused) {
-                draft.change(Change::Gone { queue: place.queue, position, floor: 0, at: Whereabouts::Nowhere });
+                draft.change(Change::Gone { queue: place.queue, position, floor: 0, at: Location::Nowhere });
             }
             let ticket = Arc::new(Ticket::new());
             let mut destinations = Destinations::default();
             ticket.add();
             destinations.push(place.queue, place.next, &[]);
             draft.message(Arc::clone(&ticket), &destinations, None, &[bytes]);
-            place.batches.push_back((*index, place.next, Whereabouts::With(ticket)));
+            place.batches.push_back((*index, place.next, Location::With(ticket)));
             place.next += 1;
         }
         draft

@@ -7,11 +7,11 @@ use primer_core::{
     message::{Message, NEVER_MS},
     properties::Properties,
     queue::Content,
-    shares::PartyId,
+    shares::TenantId,
     time::SteadyTime,
 };
 use primer_mesh::queue::replicated::Replicable;
-use primer_storage::Whereabouts;
+use primer_storage::Location;
 
 use crate::{
     clock::time_of,
@@ -114,7 +114,7 @@ pub struct Extra {
 #[derive(Debug, Clone)]
 pub(crate) struct Item {
     pub(crate) message: Message,
-    pub(crate) at: Whereabouts,
+    pub(crate) at: Location,
     /// Publishing time in milliseconds since 1970.
     pub(crate) time_unix_ms: u64,
     pub(crate) priority: u8,
@@ -201,7 +201,7 @@ impl Extra {
 }
 
 impl Item {
-    pub(crate) fn new(message: Message, at: Whereabouts, time_unix_ms: u64, priority: u8, mut extra: Extra) -> Self {
+    pub(crate) fn new(message: Message, at: Location, time_unix_ms: u64, priority: u8, mut extra: Extra) -> Self {
         // Hash collisions are harmless: messages whose keys have the same hash wait for each other.
         let key = extra.key.as_ref().map(|key| foldhash::fast::FixedState::default().hash_one(key));
         let is_topic_key = extra.key.take_if(|key| **key == *message.topic_bytes()).is_some();
@@ -215,7 +215,7 @@ impl Item {
 
     /// Creates an item for a message that is in no queue.
     pub(crate) fn plain(message: Message, time_unix_ms: u64) -> Self {
-        Self::new(message, Whereabouts::Nowhere, time_unix_ms, primer_core::limits::PRIORITY_DEFAULT, Extra::default())
+        Self::new(message, Location::Nowhere, time_unix_ms, primer_core::limits::PRIORITY_DEFAULT, Extra::default())
     }
 
     /// Returns the data that the item was created with.
@@ -291,19 +291,19 @@ impl Content for Shared {
         self.0.key
     }
 
-    fn party(&self) -> PartyId {
-        PartyId::of_user(self.0.user.as_deref())
+    fn tenant(&self) -> TenantId {
+        TenantId::of_user(self.0.user.as_deref())
     }
 
     fn is_void(&self) -> bool {
-        matches!(&self.0.at, Whereabouts::With(ticket) if ticket.is_withdrawn())
+        matches!(&self.0.at, Location::With(ticket) if ticket.is_withdrawn())
     }
 
     fn stub(&self) -> Option<(u64, u32)> {
         match &self.0.at {
-            Whereabouts::At { sequence, len } => Some((*sequence, *len)),
-            Whereabouts::With(ticket) => ticket.written(),
-            Whereabouts::Released(_) | Whereabouts::Nowhere => None,
+            Location::At { sequence, len } => Some((*sequence, *len)),
+            Location::With(ticket) => ticket.written(),
+            Location::Released(_) | Location::Nowhere => None,
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::{
         request_reply,
     },
     store::{
-        self, Journal, Room,
+        self, NodeStorage, Room,
         eviction::{self, Holder},
     },
     table::{
@@ -70,8 +70,8 @@ impl<'n> Backend<'n> {
 
     /// Returns the durable store; `None` for a node in memory.
     #[must_use]
-    pub fn journal(self) -> Option<&'n Journal> {
-        self.node.parts.services.journal()
+    pub fn storage(self) -> Option<&'n NodeStorage> {
+        self.node.parts.services.storage()
     }
 
     /// Returns true once the node is stopping or has stopped.
@@ -263,16 +263,16 @@ impl<'n> Backend<'n> {
     pub fn restore(self, mut found: FoundQueues, state: &store::StoreState) {
         self.node.parts.tables.restore(state);
         *self.node.parts.services.saved_rows.lock() = SavedRows::find(state);
-        if let Some(journal) = self.node.parts.services.journal() {
+        if let Some(storage) = self.node.parts.services.storage() {
             log::restore(&self.node.parts.log_host, std::mem::take(&mut found.of_logs), state);
             self.node.parts.services.drops.add(Reason::Damaged, found.rows.left_out);
             std::mem::take(&mut found.rows).restore(
                 &self.node.parts.keyed,
                 &self.node.parts.services.budget,
-                journal,
+                storage,
                 state,
             );
-            found.of_queues.restore(&self.node.parts.queues, journal, state);
+            found.of_queues.restore(&self.node.parts.queues, storage, state);
         }
     }
 

@@ -135,7 +135,7 @@ impl Node {
         page.into_iter().map(|shared_queue| Queue::new(self.clone(), shared_queue)).collect()
     }
 
-    /// Returns the state and figures of all existing queues, in the order of their names.
+    /// Returns the state and statistics of all existing queues, in the order of their names.
     #[must_use]
     pub fn infos(&self) -> Vec<QueueInfo> {
         self.queues(None, usize::MAX).iter().map(Queue::info).collect()
@@ -192,13 +192,13 @@ impl Node {
         }
         let parts = Arc::clone(&self.parts);
         let closed = crate::system::spawn_blocking(move || {
-            if let Some(journal) = parts.services.journal() {
-                journal.close();
+            if let Some(storage) = parts.services.storage() {
+                storage.close();
             }
         });
         // A panic was reported where it happened.
         let _ = closed.await;
-        let disk_error = self.parts.services.journal().and_then(|journal| journal.store().close_error().cloned());
+        let disk_error = self.parts.services.storage().and_then(|storage| storage.store().close_error().cloned());
         ShutdownReport { unsettled: leased, disk_error }
     }
 
@@ -344,8 +344,8 @@ impl Node {
         let mut waits = Waits::default();
         let reached = publish_now(self, &message, Some(&mut waits))?;
         let topic = message.topic_or_empty().to_owned();
-        for (queue, underway) in waits.queues {
-            if let Err(PushError::Refused { why, .. }) = queue.pusher().finish_push(underway).await {
+        for (queue, pending) in waits.queues {
+            if let Err(PushError::Refused { why, .. }) = queue.pusher().finish_push(pending).await {
                 return Err(PublishError::Refused { topic, why });
             }
         }

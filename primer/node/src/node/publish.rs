@@ -17,7 +17,7 @@ use primer_core::{
 };
 use primer_mesh::membership::ObservedMember;
 
-use super::{Node, parts::NodeParts, queue::Queue, transaction::Along};
+use super::{Node, parts::NodeParts, queue::Queue, transaction::JointCommit};
 use crate::{
     cluster::{Arrived, Cluster, Confirmation, Forwarded, Reach, Receivers},
     drops::Reason,
@@ -27,17 +27,17 @@ use crate::{
         ingress::{Admission, Product},
         item::Sent,
     },
-    queue::{PushError, QueueError, Underway, queues::Publish, request_reply},
+    queue::{PendingPush, PushError, QueueError, queues::Publish, request_reply},
 };
 
 /// Server for a network protocol, which has subscribers of its own.
 pub trait Frontend: Send + Sync + std::fmt::Debug {
     /// Publishes messages of the host program to the subscribers of the frontend, to its retained store, and to other
-    /// nodes. Adds changes for the store to `along`, if given.
+    /// nodes. Adds changes for the store to `joint`, if given.
     ///
     /// # Errors
     /// Returns the first refusal of a destination.
-    fn publish(&self, messages: &[(Stored, Sent)], along: Option<&mut Along>) -> Result<(), Refused>;
+    fn publish(&self, messages: &[(Stored, Sent)], joint: Option<&mut JointCommit>) -> Result<(), Refused>;
 
     /// Delivers messages of other nodes to the subscribers of the frontend and of the host program. The frontend
     /// answers each message that has a [`ReplyTo`](crate::cluster::ReplyTo), with
@@ -90,7 +90,7 @@ pub enum PublishError {
 /// Answers that a publish waits for.
 #[derive(Default)]
 pub(crate) struct Waits {
-    pub(crate) queues: Vec<(Queue, Underway)>,
+    pub(crate) queues: Vec<(Queue, PendingPush)>,
     pub(crate) logs: Vec<Arc<Confirmation>>,
 }
 
@@ -124,8 +124,8 @@ pub(crate) fn publish_now(node: &Node, message: &Message, waits: Option<&mut Wai
                 undo.run();
                 return done;
             }
-            if let Some(journal) = node.parts.services.journal() {
-                journal.store().note(draft);
+            if let Some(storage) = node.parts.services.storage() {
+                storage.store().note(draft);
             }
             if is_dropped {
                 node.parts.services.drops.add(Reason::DroppedByRule, 1);
@@ -170,9 +170,9 @@ fn route(
     for queue in queues {
         let options = message.push_options(built, &queue.definition()).tapped(is_tapped);
         match queue.pusher().begin_published(built, options) {
-            Ok(underway) => {
+            Ok(pending) => {
                 if let Some(waits) = &mut waits {
-                    waits.queues.push((queue, underway));
+                    waits.queues.push((queue, pending));
                 }
             }
             Err(PushError::Refused { why, .. }) => return Err(refused(why)),
@@ -237,7 +237,11 @@ pub(crate) fn destinations(
 ///
 /// # Errors
 /// Returns the first refusal of the frontend, after all messages were offered.
-pub(crate) fn show(node: &Node, messages: &[(Stored, Sent)], mut along: Option<&mut Along>) -> Result<bool, Refused> {
+pub(crate) fn show(
+    node: &Node,
+    messages: &[(Stored, Sent)],
+    mut joint: Option<&mut JointCommit>,
+) -> Result<bool, Refused> {
     let parts = &node.parts;
     let unix_ms = node.parts.services.clock.unix_ms();
     let is_answer = |message: &Stored| Address::of(message.topic()) == Address::Reply;
@@ -253,10 +257,10 @@ pub(crate) fn show(node: &Node, messages: &[(Stored, Sent)], mut along: Option<&
         reached |= parts.subscriptions.deliver(message, unix_ms, &parts.services.drops);
         if let Some(cluster) = cluster {
             let forwarded = Forwarded { message: message.clone(), qos: sent.qos, retain: sent.retain };
-            if let (Some(Receivers::Awaited(sent)), Some(along)) =
-                (cluster.publish(&[forwarded], &Reach::default(), None, &mut wakers).pop(), &mut along)
+            if let (Some(Receivers::Awaited(sent)), Some(joint)) =
+                (cluster.publish(&[forwarded], &Reach::default(), None, &mut wakers).pop(), &mut joint)
             {
-                along.confirmations.push(sent);
+                joint.confirmations.push(sent);
             }
         }
     }
@@ -265,7 +269,7 @@ pub(crate) fn show(node: &Node, messages: &[(Stored, Sent)], mut along: Option<&
     let mut refused = None;
     // Answers are rare, so that the messages between them usually go to the frontend together.
     for messages in messages.split(|(message, _)| is_answer(message)).filter(|messages| !messages.is_empty()) {
-        if let Err(why) = frontend.publish(messages, along.as_deref_mut()) {
+        if let Err(why) = frontend.publish(messages, joint.as_deref_mut()) {
             refused.get_or_insert(why);
         }
     }

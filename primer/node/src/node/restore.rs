@@ -4,7 +4,7 @@ use crate::{
     clock::Clock,
     log::stored::FoundBatches,
     queue::restore::FoundMessages,
-    store::{Outline, Shown, StoreState, Stored},
+    store::{MessageMeta, ScanItem, StoreState, Stored},
     table::keyed::content::FoundRows,
 };
 
@@ -17,19 +17,19 @@ pub struct FoundQueues {
 }
 
 impl FoundQueues {
-    /// Returns the outline of a message of a queue, unless the message is delayed. This is the store's
-    /// [`Outliner`](crate::store::Outliner).
+    /// Returns the metadata of a message of a queue, unless the message is delayed. This is the store's
+    /// [`MetaReader`](crate::store::MetaReader).
     #[must_use]
-    pub fn outline(name: &[u8], stored: &Stored<'_>) -> Option<Outline> {
-        FoundMessages::outline(name, stored)
+    pub fn meta(name: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
+        FoundMessages::meta(name, stored)
     }
 
     /// Adds messages. Returns `false` if they belong to no queue, log or keyed table.
-    pub fn take(&mut self, clock: &Clock, state: &StoreState, shown: &Shown<'_>) -> bool {
-        if self.of_queues.take(clock, state, shown) {
+    pub fn take(&mut self, clock: &Clock, state: &StoreState, scan_item: &ScanItem<'_>) -> bool {
+        if self.of_queues.take(clock, state, scan_item) {
             return true;
         }
-        let Shown::Message(stored) = shown else { return false };
+        let ScanItem::Message(stored) = scan_item else { return false };
         self.of_logs.take(state, stored) || self.rows.take(state, stored)
     }
 }

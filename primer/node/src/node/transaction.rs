@@ -31,7 +31,7 @@ use crate::{
         item::{PushOptions, Sent},
     },
     queue::{Delivery, PushInDraft, QueueKey, SharedQueue, with_reason},
-    store::{CommitId, Draft, Move, Store, Ticket, Whereabouts},
+    store::{CommitId, Draft, Location, Move, Store, Ticket},
     table::{Table, TableError},
 };
 
@@ -40,7 +40,7 @@ const ROUNDS_MAX: usize = 5_000;
 
 /// Changes that join the commit of somebody else, with functions to call after the submission.
 #[derive(Default)]
-pub struct Along {
+pub struct JointCommit {
     /// Changes to write.
     pub draft: Draft,
     /// True if the commit also vouches for earlier drafts, even with an empty `draft`.
@@ -53,13 +53,13 @@ pub struct Along {
     records: Vec<PreparedRecord>,
 }
 
-impl std::fmt::Debug for Along {
+impl std::fmt::Debug for JointCommit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Along").field("draft", &self.draft).finish_non_exhaustive()
     }
 }
 
-impl Along {
+impl JointCommit {
     /// Calls `tell` with the commit once the draft is submitted.
     pub fn when_handed_over(&mut self, tell: impl FnOnce(CommitId) + Send + 'static) {
         self.told.push(Box::new(tell));
@@ -92,7 +92,7 @@ impl Along {
 #[derive(Debug)]
 pub struct Transaction {
     node: Node,
-    along: Along,
+    joint: JointCommit,
     acked: Vec<Delivery>,
     pushed: Vec<Pushed>,
     /// Messages for subscribers, published with the commit.
@@ -139,7 +139,7 @@ impl Transaction {
     pub(crate) fn new(node: Node) -> Self {
         Self {
             node,
-            along: Along::default(),
+            joint: JointCommit::default(),
             acked: Vec::new(),
             pushed: Vec::new(),
             published: Vec::new(),
@@ -155,7 +155,7 @@ impl Transaction {
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
     pub const fn give_up_atomicity(&mut self) {
-        self.along.is_from_qos_0 = true;
+        self.joint.is_from_qos_0 = true;
     }
 
     /// Pushes a message into a queue. Its consumers receive the message after the commit.
@@ -217,7 +217,7 @@ impl Transaction {
         is_tapped: bool,
     ) -> Result<(), PublishError> {
         let mut step = Step::default();
-        step.along.is_from_qos_0 = self.along.is_from_qos_0;
+        step.joint.is_from_qos_0 = self.joint.is_from_qos_0;
         let mut published = Vec::new();
         let mut taken =
             products.iter().try_for_each(|product| step.push(&self.node, product, is_tapped, &mut published));
@@ -230,7 +230,7 @@ impl Transaction {
         }
         // From here on, nothing can be refused.
         self.published.append(&mut published);
-        self.along.append(step.along);
+        self.joint.append(step.joint);
         self.pushed.append(&mut step.pushed);
         self.ended += step.ended;
         Ok(())
@@ -258,7 +258,7 @@ impl Transaction {
     pub fn set(&mut self, table: &Table, key: &str, value: Option<Vec<u8>>) -> Result<(), TableError> {
         table.check(key, value.as_deref())?;
         if let Some(change) = table.moves(key, value.as_deref()) {
-            self.along.draft.when_durable(change);
+            self.joint.draft.when_durable(change);
         }
         self.entries.push((table.clone(), key.to_owned(), value));
         Ok(())
@@ -268,8 +268,8 @@ impl Transaction {
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
-    pub const fn along(&mut self) -> &mut Along {
-        &mut self.along
+    pub const fn joint(&mut self) -> &mut JointCommit {
+        &mut self.joint
     }
 
     /// Returns true if the transaction is empty.
@@ -279,8 +279,8 @@ impl Transaction {
             && self.pushed.is_empty()
             && self.published.is_empty()
             && self.entries.is_empty()
-            && self.along.records.is_empty()
-            && self.along.draft.is_empty()
+            && self.joint.records.is_empty()
+            && self.joint.draft.is_empty()
     }
 
     /// Commits the transaction and waits until it is durable.
@@ -306,10 +306,10 @@ impl Transaction {
     /// This method is not cancel safe: if the future is dropped, the changes may become durable, although the
     /// acknowledged messages are delivered again.
     pub async fn commit_lazily(mut self) -> Result<(), NotCommitted> {
-        let has_outputs = !self.pushed.is_empty() || !self.published.is_empty() || !self.along.records.is_empty();
-        let has_changes = !self.entries.is_empty() || !self.along.draft.is_empty();
+        let has_outputs = !self.pushed.is_empty() || !self.published.is_empty() || !self.joint.records.is_empty();
+        let has_changes = !self.entries.is_empty() || !self.joint.draft.is_empty();
         // A log may refuse its records for now, and the sources then have to come again.
-        let may_lose_outputs = self.along.is_from_qos_0 && self.along.records.is_empty();
+        let may_lose_outputs = self.joint.is_from_qos_0 && self.joint.records.is_empty();
         if may_lose_outputs || !has_outputs && !has_changes {
             Delivery::ack_all(std::mem::take(&mut self.acked));
         }
@@ -322,7 +322,7 @@ impl Transaction {
     async fn commit_with(mut self, submit: fn(&Store, Draft) -> CommitId) -> Result<(), NotCommitted> {
         let node = self.node.clone();
         let prepared = match await_sources(&node, &self.acked).await {
-            Ok(()) => append(std::mem::take(&mut self.along.records)).await,
+            Ok(()) => append(std::mem::take(&mut self.joint.records)).await,
             refused => refused,
         };
         if let Err(why) = prepared {
@@ -330,15 +330,15 @@ impl Transaction {
             return Err(NotCommitted { why, deliveries: release_withdrawn(std::mem::take(&mut self.acked)) });
         }
         for (queue, position) in self.acked.iter().filter_map(Delivery::in_store) {
-            self.along.draft.when_durable(Move::Gone { queue, position: position.0, at: Whereabouts::Nowhere });
+            self.joint.draft.when_durable(Move::Gone { queue, position: position.0, at: Location::Nowhere });
         }
-        if let Err(why) = publish::show(&node, &std::mem::take(&mut self.published), Some(&mut self.along)) {
+        if let Err(why) = publish::show(&node, &std::mem::take(&mut self.published), Some(&mut self.joint)) {
             node.parts.services.drops.add(reason_of(why), 1);
         }
-        let commit = match node.parts.services.journal() {
-            Some(journal) if !self.along.draft.is_empty() || self.along.awaits_earlier => {
-                let commit = submit(journal.store(), std::mem::take(&mut self.along.draft));
-                self.along.told.drain(..).for_each(|tell| tell(commit));
+        let commit = match node.parts.services.storage() {
+            Some(storage) if !self.joint.draft.is_empty() || self.joint.awaits_earlier => {
+                let commit = submit(storage.store(), std::mem::take(&mut self.joint.draft));
+                self.joint.told.drain(..).for_each(|tell| tell(commit));
                 Some(commit)
             }
             _ => None,
@@ -346,17 +346,17 @@ impl Transaction {
         let acked = std::mem::take(&mut self.acked);
         let pushed = std::mem::take(&mut self.pushed);
         let_go(&node, &pushed);
-        let mut elsewhere = std::mem::take(&mut self.along.confirmations);
+        let mut elsewhere = std::mem::take(&mut self.joint.confirmations);
         if node.parts.queues.replicator.is_on() {
             elsewhere.extend(
                 by_queue(&pushed).filter_map(|(queue, all)| queue.await_copies(&node.parts.queues, all.len() as u64)),
             );
         }
-        if let (Some(commit), Some(journal)) = (commit, node.parts.services.journal())
-            && !journal.store().ended(commit).await
+        if let (Some(commit), Some(storage)) = (commit, node.parts.services.storage())
+            && !storage.store().ended(commit).await
         {
             end_refused(&node, &pushed);
-            return Err(NotCommitted { why: journal.refusal(), deliveries: acked });
+            return Err(NotCommitted { why: storage.refusal(), deliveries: acked });
         }
         // Other nodes get the results before they learn that the sources are done.
         for confirmation in elsewhere {
@@ -393,19 +393,19 @@ fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
 /// Waits until the consumed messages are written. Otherwise their results could be durable without them, and the
 /// messages would be published again. Fails if the store could not write one of the messages.
 async fn await_sources(node: &Node, deliveries: &[Delivery]) -> Result<(), Refused> {
-    let Some(journal) = node.parts.services.journal() else { return Ok(()) };
-    let store = journal.store();
+    let Some(storage) = node.parts.services.storage() else { return Ok(()) };
+    let store = storage.store();
     let is_unwritten = |one: &&Delivery| one.envelope().ticket().is_some_and(|ticket| ticket.written().is_none());
     deliveries.iter().filter(is_unwritten).for_each(Delivery::end_deferral);
     // At-most-once messages have left the store before their delivery.
     let leased = deliveries.iter().filter(|delivery| delivery.in_store().is_some());
-    let mut underway: Vec<&Ticket> = leased.filter_map(|delivery| delivery.envelope().ticket()).collect();
+    let mut pending: Vec<&Ticket> = leased.filter_map(|delivery| delivery.envelope().ticket()).collect();
     for round in 0..ROUNDS_MAX {
-        if underway.iter().any(|ticket| ticket.is_withdrawn()) {
-            return Err(journal.refusal());
+        if pending.iter().any(|ticket| ticket.is_withdrawn()) {
+            return Err(storage.refusal());
         }
-        underway.retain(|ticket| ticket.written().is_none() && !ticket.is_unwanted());
-        if underway.is_empty() {
+        pending.retain(|ticket| ticket.written().is_none() && !ticket.is_unwanted());
+        if pending.is_empty() {
             return Ok(());
         }
         let last = store.last();
@@ -430,9 +430,9 @@ impl Drop for Transaction {
     /// Reverts a transaction that was not committed.
     fn drop(&mut self) {
         if !self.pushed.is_empty() {
-            let along = std::mem::take(&mut self.along);
+            let joint = std::mem::take(&mut self.joint);
             let pushed = std::mem::take(&mut self.pushed);
-            Step { along, pushed, ended: 0 }.take_back(&self.node);
+            Step { joint, pushed, ended: 0 }.take_back(&self.node);
         }
     }
 }
@@ -440,7 +440,7 @@ impl Drop for Transaction {
 /// Effects of one call of [`Transaction::produce`].
 #[derive(Default)]
 struct Step {
-    along: Along,
+    joint: JointCommit,
     pushed: Vec<Pushed>,
     /// Number of deleted dead letters.
     ended: u64,
@@ -466,7 +466,7 @@ impl Step {
             let options = message.push_options(&built, &definition).tapped(is_tapped || is_shown);
             self.push_one(node, queue.shared_queue(), &built, &options)?;
         }
-        self.along.records.extend(records);
+        self.joint.records.extend(records);
         if is_shown {
             published.push((built, message.sent));
         }
@@ -500,7 +500,7 @@ impl Step {
         message: &Stored,
         options: &PushOptions,
     ) -> Result<(), PublishError> {
-        let deferral = shared_queue.deferral_of_qos_0().filter(|_| self.along.is_from_qos_0);
+        let deferral = shared_queue.deferral_of_qos_0().filter(|_| self.joint.is_from_qos_0);
         let push = PushInDraft { message, options, time_unix_ms: None, is_own: false, is_held: true, deferral };
         self.push_in_draft(node, shared_queue, push)
     }
@@ -512,7 +512,7 @@ impl Step {
         push: PushInDraft<'_>,
     ) -> Result<(), PublishError> {
         let queues = &node.parts.queues;
-        let pushed = shared_queue.push_in_draft(queues, queues.services.clock.now_ms(), push, &mut self.along.draft);
+        let pushed = shared_queue.push_in_draft(queues, queues.services.clock.now_ms(), push, &mut self.joint.draft);
         let pushed = pushed.map_err(|why| PublishError::Refused { topic: push.message.topic().to_owned(), why })?;
         if !pushed.is_duplicate {
             self.pushed.push(Pushed {
@@ -526,7 +526,7 @@ impl Step {
 
     /// Removes the pushed messages, except those that consumers have already received from queues in memory.
     fn take_back(mut self, node: &Node) {
-        self.along.draft.withdraw();
+        self.joint.draft.withdraw();
         end_refused(node, &self.pushed);
         for Pushed { shared_queue, position, .. } in &self.pushed {
             shared_queue.with(&node.parts.queues, |state, _| state.machine.remove_one(*position));

@@ -7,7 +7,7 @@ use std::{
 };
 
 use primer_core::{
-    queue::{Left, Peeked, Position, Standing},
+    queue::{DeliveryState, Left, Peeked, Position},
     topic,
 };
 use serde::{Deserialize, Serialize};
@@ -94,7 +94,7 @@ pub struct Seen {
     /// The message.
     pub envelope: Envelope,
     /// Delivery state of the message.
-    pub standing: Standing,
+    pub state: DeliveryState,
 }
 
 /// Result of [`Queue::browse`](crate::Queue::browse).
@@ -138,10 +138,10 @@ pub(crate) async fn read_all(
     services: &Services,
     shared_queue: &SharedQueue,
     peeked: Vec<Peeked<Shared>>,
-) -> Vec<(Position, Standing, Option<Envelope>)> {
+) -> Vec<(Position, DeliveryState, Option<Envelope>)> {
     let queue = shared_queue.state.lock().kept.as_ref().map(|kept| kept.id);
     let mut stubs = Vec::new();
-    let mut all: Vec<(Position, Standing, Option<Envelope>)> = Vec::with_capacity(peeked.len());
+    let mut all: Vec<(Position, DeliveryState, Option<Envelope>)> = Vec::with_capacity(peeked.len());
     for one in peeked {
         let envelope = match one.left {
             Left::Item(item) => Some(Envelope::new(item.0, one.position)),
@@ -150,15 +150,15 @@ pub(crate) async fn read_all(
                 None
             }
         };
-        all.push((one.position, one.standing, envelope));
+        all.push((one.position, one.state, envelope));
     }
-    let (Some(queue), Some(journal)) = (queue, services.journal()) else { return all };
+    let (Some(queue), Some(storage)) = (queue, services.storage()) else { return all };
     if stubs.is_empty() {
         return all;
     }
     let wants = stubs.iter().map(|(_, stub)| want(queue, stub)).collect();
     let (tell, told) = oneshot::channel();
-    journal.store().load(wants, move |loaded| {
+    storage.store().load(wants, move |loaded| {
         // The asker may have given up.
         let _ = tell.send(loaded);
     });

@@ -32,7 +32,7 @@ use crate::{
 
 /// Membership of a consumer in a group. The membership ends when the consumer and all of its deliveries are dropped.
 #[derive(Debug)]
-pub(crate) struct Membership {
+pub(crate) struct GroupMembership {
     /// Shared, so that a [`Settled`] costs one count of references.
     queues: Arc<Handle<Queues>>,
     pub(crate) shared_queue: Arc<SharedQueue>,
@@ -41,7 +41,7 @@ pub(crate) struct Membership {
     pub(crate) inbox: Arc<Inbox>,
 }
 
-impl Membership {
+impl GroupMembership {
     /// Returns the number of failures that make a dead letter; 0 for no limit.
     fn deliveries_max(&self) -> u32 {
         if self.shared_queue.is_dead() { 0 } else { self.shared_queue.state.lock().definition.max_deliveries }
@@ -90,7 +90,7 @@ impl Membership {
     }
 }
 
-impl Drop for Membership {
+impl Drop for GroupMembership {
     fn drop(&mut self) {
         self.send_back(self.inbox.take().into_iter());
         self.shared_queue.with(&self.queues, |state, now_ms| {
@@ -118,12 +118,12 @@ impl Drop for Membership {
 /// ```
 #[derive(Debug)]
 pub struct Consumer {
-    place: Arc<Membership>,
+    place: Arc<GroupMembership>,
     taken: VecDeque<Parcel>,
 }
 
 impl Consumer {
-    pub(crate) const fn new(place: Arc<Membership>) -> Self {
+    pub(crate) const fn new(place: Arc<GroupMembership>) -> Self {
         Self { place, taken: VecDeque::new() }
     }
 
@@ -201,7 +201,7 @@ impl Consumer {
     /// node, or while the queue has no leader.
     #[must_use]
     pub fn is_active(&self) -> bool {
-        let Membership { queues, shared_queue, group, consumer, .. } = &*self.place;
+        let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
         shared_queue.state.lock().is_active(queues, *group, *consumer)
     }
 
@@ -209,13 +209,13 @@ impl Consumer {
     /// few keys. The order then holds only if no other consumer of the group is active, and if this one handles its
     /// messages in sequence and returns none for a retry. In a cluster, this has an effect at the leader of the queue.
     pub fn set_pipelined(&self, is_pipelined: bool) {
-        let Membership { queues, shared_queue, group, consumer, .. } = &*self.place;
+        let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
         shared_queue.with(queues, |state, _| state.machine.set_pipelined(*group, *consumer, is_pipelined));
     }
 
     /// Changes the number of messages that the consumer may hold. Messages above a lower number stay with the consumer.
     pub fn set_prefetch(&self, messages: u32) {
-        let Membership { queues, shared_queue, group, consumer, .. } = &*self.place;
+        let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
         shared_queue.with(queues, |state, _| state.set_prefetch(*group, *consumer, messages));
     }
 
@@ -234,7 +234,7 @@ impl Stream for Consumer {
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        let Membership { queues, shared_queue, group, consumer, .. } = &*self.place;
+        let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
         shared_queue.with(queues, |state, _| state.set_prefetch(*group, *consumer, 0));
         let waiting = self.place.inbox.take();
         self.place.send_back(std::mem::take(&mut self.taken).into_iter().chain(waiting));
@@ -296,7 +296,7 @@ pub struct Delivery {
 /// Right to settle a delivered message, without the message.
 #[derive(Debug)]
 pub(crate) struct QueueLease {
-    place: Arc<Membership>,
+    place: Arc<GroupMembership>,
     position: Position,
     /// `None` once the message is settled.
     id: Option<LeaseId>,
@@ -344,7 +344,7 @@ impl Settled {
 }
 
 impl Delivery {
-    fn new(place: &Arc<Membership>, parcel: Parcel) -> Self {
+    fn new(place: &Arc<GroupMembership>, parcel: Parcel) -> Self {
         let Parcel { lease, position, attempts, is_doubtful, item, dispatcher } = parcel;
         let envelope = Envelope::new(item.0, position);
         let lease = QueueLease {
@@ -607,7 +607,7 @@ impl QueueLease {
     }
 
     fn answer(&self, id: LeaseId, answer: Answer, why: Option<Box<str>>) -> Result<(), LeaseOver> {
-        let Membership { queues, shared_queue, .. } = &*self.place;
+        let GroupMembership { queues, shared_queue, .. } = &*self.place;
         let answered = shared_queue.with(queues, |state, now_ms| self.answer_locked(state, now_ms, id, answer, why));
         answered.map_err(|Stale| LeaseOver)
     }

@@ -12,14 +12,14 @@ use primer_core::{
     message::{Message, NEVER_MS, Parts},
     pending::{Decided, Pending},
     properties::{self, Properties, Property},
-    queue::{Death, GroupId, Position},
+    queue::{DeadLetterReason, GroupId, Position},
 };
 
 use super::{dead_letter_log::DeadLetterLog, effects::PushInDraft, queues::Queues, shared_queue::SharedQueue};
 use crate::{
     drops::{Reason, reason_of},
     message::item::{DeadLetter, Item, PushOptions, REASON},
-    store::{Change, CommitId, Draft, Move, QueueId, Whereabouts},
+    store::{Change, CommitId, Draft, Location, Move, QueueId},
 };
 
 /// Maximum length of the reason in a dead letter, in bytes.
@@ -37,7 +37,7 @@ pub(crate) struct PendingDeadLetter {
     pub(crate) position: Position,
     /// Records to delete with the move: the message in its queue, and the state of its consumer group.
     pub(crate) leaves: Vec<(QueueId, Position)>,
-    pub(crate) at: Whereabouts,
+    pub(crate) at: Location,
 }
 
 /// Message that leaves its queue with a pending commit.
@@ -63,7 +63,7 @@ pub(crate) struct PendingDeadLetters {
 pub(crate) struct Verdict {
     pub(super) group: Option<GroupId>,
     pub(super) deliveries: u32,
-    pub(super) death: Death,
+    pub(super) reason: DeadLetterReason,
     /// True if the message leaves the queue, and not only the group.
     pub(super) is_gone: bool,
 }
@@ -89,11 +89,11 @@ impl PendingDeadLetters {
 
     /// Completes the moves whose commits are durable. Until then, each move holds its whole message in memory.
     pub(crate) fn complete(&self, queues: &Queues) {
-        let Some(journal) = queues.services.journal() else { return };
+        let Some(storage) = queues.services.storage() else { return };
         let mut failed = Vec::new();
         let mut sure = Vec::new();
         let mut leaving = self.leaving.lock();
-        while let Some(Decided { value, result, .. }) = leaving.take_decided(journal) {
+        while let Some(Decided { value, result, .. }) = leaving.take_decided(storage) {
             match (value, result) {
                 (Leaving::DeadLetter(dead_letter), Ok(())) => sure.push((dead_letter.origin, dead_letter.position)),
                 (Leaving::DeadLetter(dead_letter), Err(_)) => failed.push(dead_letter),
@@ -108,7 +108,7 @@ impl PendingDeadLetters {
 
     /// Repeats the moves that have failed.
     pub(crate) fn repeat_failed(&self, queues: &Arc<Queues>) {
-        let Some(journal) = queues.services.journal() else { return };
+        let Some(storage) = queues.services.storage() else { return };
         let failed = std::mem::take(&mut *self.failed.lock());
         let mut draft = Draft::default();
         let now_ms = queues.services.clock.now_ms();
@@ -122,7 +122,7 @@ impl PendingDeadLetters {
             }
         }
         if !draft.is_empty() || !begun.is_empty() {
-            let commit = journal.store().submit(draft);
+            let commit = storage.store().submit(draft);
             self.add(Some(commit), begun);
         }
     }
@@ -174,7 +174,7 @@ impl PendingDeadLetter {
                 let at = self.at.clone();
                 draft.when_durable(Move::Gone { queue, position, at });
                 for (queue, position) in groups {
-                    let at = Whereabouts::Nowhere;
+                    let at = Location::Nowhere;
                     draft.when_durable(Move::Gone { queue: *queue, position: position.0, at });
                 }
                 Ok((true, self))
@@ -185,7 +185,7 @@ impl PendingDeadLetter {
                 leave(draft, &self.leaves, self.at.clone());
                 Err(Ended)
             }
-            Err(why) if queues.services.journal().is_none() => {
+            Err(why) if queues.services.storage().is_none() => {
                 queues.services.drops.add(reason_of(why), 1);
                 Err(Ended)
             }
@@ -213,10 +213,10 @@ pub(crate) fn with_reason(message: &Message, why: Option<&str>) -> Message {
 }
 
 /// Deletes a message that was not moved anywhere.
-pub(super) fn leave(draft: &mut Draft, leaves: &[(QueueId, Position)], at: Whereabouts) {
+pub(super) fn leave(draft: &mut Draft, leaves: &[(QueueId, Position)], at: Location) {
     let mut at = crate::store::done_with(at);
     for (queue, position) in leaves {
-        let its = std::mem::replace(&mut at, Whereabouts::Nowhere);
+        let its = std::mem::replace(&mut at, Location::Nowhere);
         draft.change(Change::Gone { queue: *queue, position: position.0, floor: 0, at: its });
     }
 }

@@ -72,7 +72,7 @@ pub(crate) struct Holding {
 
 /// Writes deferred messages, and answers the waiting publishers after the commit.
 pub(crate) fn write_deferred(queues: &Arc<Queues>, due: Vec<Unwritten>) {
-    let Some((journal, runtime)) = queues.services.journal().zip(queues.services.runtime()).filter(|_| !due.is_empty())
+    let Some((storage, runtime)) = queues.services.storage().zip(queues.services.runtime()).filter(|_| !due.is_empty())
     else {
         return;
     };
@@ -80,18 +80,18 @@ pub(crate) fn write_deferred(queues: &Arc<Queues>, due: Vec<Unwritten>) {
     let mut waiting = Vec::new();
     for one in due {
         let (queue, position) = one.place;
-        content::write(&mut draft, journal, one.ticket, queue, position, &one.note, &one.message);
+        content::write(&mut draft, storage, one.ticket, queue, position, &one.note, &one.message);
         waiting.extend(one.confirmation);
     }
     if waiting.is_empty() {
-        journal.store().write(draft);
+        storage.store().write(draft);
         return;
     }
-    let commit = journal.store().submit(draft);
+    let commit = storage.store().submit(draft);
     let queues = queues.handle();
     crate::system::spawn_on(runtime, async move {
-        let Some(journal) = queues.services.journal() else { return };
-        let answer = if journal.store().ended(commit).await { Ok(()) } else { Err(Refused::DiskFailed) };
+        let Some(storage) = queues.services.storage() else { return };
+        let answer = if storage.store().ended(commit).await { Ok(()) } else { Err(Refused::DiskFailed) };
         for confirmation in waiting {
             confirmation.confirm(answer);
         }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     message::item::{DeadLetter, Item, REASON},
-    store::{Ticket, Whereabouts},
+    store::{Location, Ticket},
 };
 
 /// A received message with its metadata. Cheap to clone.
@@ -42,7 +42,7 @@ impl Envelope {
     /// Returns the ticket, unless the message is written or needs no write.
     pub(crate) fn ticket(&self) -> Option<&Ticket> {
         match &self.item.at {
-            Whereabouts::With(ticket) => Some(ticket),
+            Location::With(ticket) => Some(ticket),
             _ => None,
         }
     }

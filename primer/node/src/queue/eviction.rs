@@ -8,11 +8,11 @@ use crate::{
     store::eviction::{Holder, Holders},
 };
 
-/// Queue as a holder, with a party of its own.
+/// Queue as a holder, with a tenant of its own.
 struct OfQueue(Handle<Queues>, Arc<SharedQueue>);
 
 impl Holder for OfQueue {
-    fn party(&self) -> usize {
+    fn tenant(&self) -> usize {
         Arc::as_ptr(&self.1) as usize
     }
 

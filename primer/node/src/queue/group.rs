@@ -10,12 +10,12 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    ConsumeOptions, Consumer, Delivery, GroupInfo, QueueError, consumer::Membership, shared_queue::SharedQueue,
+    ConsumeOptions, Consumer, Delivery, GroupInfo, QueueError, consumer::GroupMembership, shared_queue::SharedQueue,
 };
 use crate::{queue::queues::Queues, services::Handle};
 use primer_core::{
     queue::{GroupId, GroupOptions, Role, name::check_group},
-    shares::PartyId,
+    shares::TenantId,
 };
 
 /// Shortest wait of a pull for messages that another node dispatches.
@@ -47,13 +47,13 @@ pub struct Group {
     group: GroupId,
     name: Box<str>,
     /// Membership of an earlier pull through this handle, free for the next pull.
-    puller: Mutex<Option<Arc<Membership>>>,
+    puller: Mutex<Option<Arc<GroupMembership>>>,
 }
 
 /// Membership in use by one pull. Dropping the pull, even by cancellation, frees the membership for the next one.
 struct Puller<'g> {
     group: &'g Group,
-    place: Arc<Membership>,
+    place: Arc<GroupMembership>,
 }
 
 impl Drop for Puller<'_> {
@@ -70,10 +70,10 @@ impl Group {
         name: &str,
         options: Option<GroupOptions>,
         from_now: bool,
-        party: PartyId,
+        tenant: TenantId,
     ) -> Result<Self, QueueError> {
         check_group(name).map_err(|why| QueueError::Name { name: name.to_owned(), why })?;
-        let group = shared_queue.group(queues, name, options, from_now, party).ok_or(QueueError::TooManyGroups)?;
+        let group = shared_queue.group(queues, name, options, from_now, tenant).ok_or(QueueError::TooManyGroups)?;
         Ok(Self {
             queues: queues.handle(),
             shared_queue: Arc::clone(shared_queue),
@@ -89,7 +89,7 @@ impl Group {
         &self.name
     }
 
-    /// Returns the state and figures of the group; `None` if the group was removed.
+    /// Returns the state and statistics of the group; `None` if the group was removed.
     #[must_use]
     pub fn info(&self) -> Option<GroupInfo> {
         let state = self.shared_queue.state.lock();
@@ -98,7 +98,7 @@ impl Group {
         Some(GroupInfo {
             name: name.to_owned(),
             options,
-            figures: state.group_figures(name, state.machine.group_figures(group)),
+            stats: state.group_stats(name, state.machine.group_stats(group)),
         })
     }
 
@@ -180,8 +180,8 @@ impl Group {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    fn place(&self, options: ConsumeOptions) -> Result<Arc<Membership>, QueueError> {
-        Membership::join(&self.queues, &self.shared_queue, self.group, &self.name, options)
+    fn place(&self, options: ConsumeOptions) -> Result<Arc<GroupMembership>, QueueError> {
+        GroupMembership::join(&self.queues, &self.shared_queue, self.group, &self.name, options)
             .ok_or_else(|| QueueError::Unknown(self.shared_queue.name.to_string()))
     }
 
@@ -198,7 +198,7 @@ impl Group {
         Ok(Puller { group: self, place })
     }
 
-    fn ask(&self, place: &Membership, messages: u32) {
+    fn ask(&self, place: &GroupMembership, messages: u32) {
         self.shared_queue.with(&self.queues, |state, now_ms| {
             if self.queues.services.is_stopping() {
                 return; // no deliveries while stopping
@@ -207,7 +207,7 @@ impl Group {
         });
     }
 
-    fn set_credit_beyond(&self, place: &Membership, messages: u32) {
+    fn set_credit_beyond(&self, place: &GroupMembership, messages: u32) {
         self.shared_queue.with(&self.queues, |state, _| {
             if self.queues.services.is_stopping() {
                 return;

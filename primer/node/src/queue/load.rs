@@ -8,7 +8,7 @@ use super::record;
 use crate::{
     clock::Clock,
     message::item::Item,
-    store::{Loaded, LoadedMessage, Whereabouts, content},
+    store::{Loaded, LoadedMessage, Location, content},
 };
 
 /// Decodes a message that was read from the store.
@@ -26,6 +26,6 @@ pub(super) fn decode(
     let note = record::read_note_after(loaded.note.as_ref(), last)?;
     let expires_at_ms = stub.deadline_ms(clock.from_steady(note.expires_at(loaded.expires_steady_ms)));
     let message = content::message(loaded.content.as_ref(), expires_at_ms)?;
-    let at = Whereabouts::At { sequence: loaded.sequence, len: loaded.len };
+    let at = Location::At { sequence: loaded.sequence, len: loaded.len };
     Some(Item::new(message, at, note.time_unix_ms, note.priority, note.extra))
 }

@@ -26,7 +26,7 @@ pub(crate) mod shared_queue;
 pub(crate) mod state;
 pub(crate) mod timers;
 
-use primer_core::queue::{GroupFigures, GroupOptions};
+use primer_core::queue::{GroupOptions, GroupStats};
 
 pub use self::{
     browse::{Browse, BrowseFrom, Page, Seen},
@@ -36,14 +36,14 @@ pub use self::{
     group::Group,
     moving::Moved,
     options::ConsumeOptions,
-    push::{InTransit, Offered, Offering, PushError, Receipt},
+    push::{InTransit, OfferOptions, Offered, PushError, Receipt},
     registry::QueueError,
 };
 pub(crate) use self::{
     consumer::QueueLease,
     dead_letter::{PendingDeadLetters, REASON_BYTES_MAX, with_reason},
     effects::PushInDraft,
-    push::{Pusher, Underway},
+    push::{PendingPush, Pusher},
     registry::{Registry, check_definition},
     shared_queue::{QueueKey, SharedQueue},
     timers::{Timers, run},
@@ -51,7 +51,7 @@ pub(crate) use self::{
 pub use crate::message::item::DeadLetter;
 pub use primer_core::queue::name::DEFAULT_GROUP;
 
-/// State and figures of a group.
+/// State and statistics of a group.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -59,7 +59,7 @@ pub use primer_core::queue::name::DEFAULT_GROUP;
 /// let jobs = node.queue("jobs")?;
 /// let worker = jobs.consume(1)?;
 /// let group = jobs.group("default")?.info().expect("it is there");
-/// assert_eq!((group.figures.consumers, group.figures.pending), (1, 0));
+/// assert_eq!((group.stats.consumers, group.stats.pending), (1, 0));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +69,6 @@ pub struct GroupInfo {
     pub name: String,
     /// Delivery mode and order of the group.
     pub options: GroupOptions,
-    /// Figures on messages and consumers.
-    pub figures: GroupFigures,
+    /// Statistics on messages and consumers.
+    pub stats: GroupStats,
 }

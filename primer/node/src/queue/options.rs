@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use primer_core::{queue::Credit, shares::PartyId};
+use primer_core::{queue::Credit, shares::TenantId};
 
 use crate::{clock::millis, definition::GroupDefinition};
 
@@ -45,7 +45,7 @@ pub struct ConsumeOptions {
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
-    pub party: PartyId,
+    pub tenant: TenantId,
 }
 
 impl ConsumeOptions {
@@ -62,7 +62,7 @@ impl ConsumeOptions {
             lease: None,
             keeps_leases: false,
             is_exclusive: false,
-            party: PartyId::NOBODY,
+            tenant: TenantId::NOBODY,
         }
     }
 

@@ -95,7 +95,7 @@ pub enum PushError {
 
 /// Options with which a frontend offers a message to a queue.
 #[derive(Debug, Default)]
-pub struct Offering<'a> {
+pub struct OfferOptions<'a> {
     /// Client identifier of the sender.
     pub publisher: Option<&'a Arc<str>>,
     /// User name of the sender.
@@ -162,7 +162,7 @@ pub enum Offered {
 }
 
 /// Message that is in the queue while its publisher may still wait for the store.
-pub(crate) enum Underway {
+pub(crate) enum PendingPush {
     Done(Result<Receipt, PushError>),
     Waits {
         notifier: Notifier<(Position, bool)>,
@@ -180,9 +180,9 @@ pub(crate) struct Pusher<'q> {
 
 impl Pusher<'_> {
     pub(crate) async fn push(&self, message: Message) -> Result<Receipt, PushError> {
-        let underway = self.begin_push(&message)?;
+        let pending = self.begin_push(&message)?;
         drop(message); // the queue has its own copy
-        self.finish_push(underway).await
+        self.finish_push(pending).await
     }
 
     /// Pushes dead letters of a log, each with the reason in words. Returns true for each that the queue has accepted.
@@ -199,14 +199,14 @@ impl Pusher<'_> {
             Ok((with_reason(&message, why.as_deref()), options))
         });
         let mut accepted = Vec::new();
-        for underway in self.begin_built(built.collect()) {
-            accepted.push(async { self.finish_push(underway?).await }.await.is_ok());
+        for pending in self.begin_built(built.collect()) {
+            accepted.push(async { self.finish_push(pending?).await }.await.is_ok());
         }
         accepted
     }
 
     /// Adds messages to the queue under one lock.
-    pub(crate) fn begin_all(&self, messages: &[Message]) -> Vec<Result<Underway, PushError>> {
+    pub(crate) fn begin_all(&self, messages: &[Message]) -> Vec<Result<PendingPush, PushError>> {
         let queues = self.queues;
         let definition = Arc::clone(&self.shared_queue.state.lock().definition);
         let now_ms = queues.services.clock.now_ms();
@@ -222,7 +222,10 @@ impl Pusher<'_> {
         self.begin_built(built)
     }
 
-    fn begin_built(&self, built: Vec<Result<(Stored, PushOptions), MessageError>>) -> Vec<Result<Underway, PushError>> {
+    fn begin_built(
+        &self,
+        built: Vec<Result<(Stored, PushOptions), MessageError>>,
+    ) -> Vec<Result<PendingPush, PushError>> {
         let queues = self.queues;
         let unix_ms = queues.services.clock.unix_ms();
         self.shared_queue.with(queues, |state, now_ms| {
@@ -236,18 +239,18 @@ impl Pusher<'_> {
             let is_awaited = state.kept.is_some() && begun.iter().flatten().any(|taken| !taken.is_at_once);
             let submit = if is_awaited { Store::submit_messages } else { Store::write };
             let commit =
-                queues.services.journal().map(|journal| submit(journal.store(), std::mem::take(&mut state.draft)));
+                queues.services.storage().map(|storage| submit(storage.store(), std::mem::take(&mut state.draft)));
             let commit = commit.filter(|_| is_awaited);
             let mut notifier = Notifier::default(); // shared by all messages that need not wait
             let each = begun.into_iter();
-            let mut underway = |taken| {
-                let here = self.underway(taken, commit, &mut notifier);
+            let mut pending = |taken| {
+                let here = self.pending(taken, commit, &mut notifier);
                 match state.await_copies(queues, 1) {
-                    Some(copied) => Underway::Copying(Box::new(here), copied),
+                    Some(copied) => PendingPush::Copying(Box::new(here), copied),
                     None => here,
                 }
             };
-            each.map(|one| one.map(&mut underway)).collect()
+            each.map(|one| one.map(&mut pending)).collect()
         })
     }
 
@@ -274,26 +277,31 @@ impl Pusher<'_> {
             copy_of: None,
         };
         let mut taken = self.shared_queue.accept(queues, state, now_ms, offer).map_err(|why| self.refused(why))?;
-        if let (Some(ticket), Some(copy), Some((queue, note)), Some(journal)) =
-            (ticket, copy, taken.note.take(), queues.services.journal())
+        if let (Some(ticket), Some(copy), Some((queue, note)), Some(storage)) =
+            (ticket, copy, taken.note.take(), queues.services.storage())
         {
-            content::write(&mut state.draft, journal, ticket, queue, taken.position.0, &note, &copy);
+            content::write(&mut state.draft, storage, ticket, queue, taken.position.0, &note, &copy);
         }
         Ok(taken)
     }
 
     /// Adds a message of a publish, which is built already.
-    pub(crate) fn begin_published(&self, built: &Stored, options: PushOptions) -> Result<Underway, PushError> {
+    pub(crate) fn begin_published(&self, built: &Stored, options: PushOptions) -> Result<PendingPush, PushError> {
         let mut begun = self.begin_built(vec![Ok((built.clone(), options))]);
         begun.pop().unwrap_or_else(|| Err(self.refused(Refused::Stopping)))
     }
 
-    pub(crate) fn begin_push(&self, message: &Message) -> Result<Underway, PushError> {
+    pub(crate) fn begin_push(&self, message: &Message) -> Result<PendingPush, PushError> {
         let mut begun = self.begin_all(std::slice::from_ref(message));
         begun.pop().unwrap_or_else(|| Err(self.refused(Refused::Stopping)))
     }
 
-    fn underway(&self, taken: Taken, commit: Option<CommitId>, notifier: &mut Notifier<(Position, bool)>) -> Underway {
+    fn pending(
+        &self,
+        taken: Taken,
+        commit: Option<CommitId>,
+        notifier: &mut Notifier<(Position, bool)>,
+    ) -> PendingPush {
         let commit = commit.filter(|_| !taken.is_at_once);
         let mut own = Notifier::default();
         let notifier = if commit.is_some() { &mut own } else { notifier };
@@ -304,29 +312,29 @@ impl Pusher<'_> {
         }
         notifier.close(ack);
         match commit {
-            Some(commit) => Underway::Waits { notifier: own, commit },
-            None => Underway::Done(self.receipt(notifier)),
+            Some(commit) => PendingPush::Waits { notifier: own, commit },
+            None => PendingPush::Done(self.receipt(notifier)),
         }
     }
 
     /// Waits until the store has written or refused the message.
-    pub(crate) async fn await_push(&self, mut underway: &Underway) {
-        if let Underway::Copying(here, copied) = underway {
+    pub(crate) async fn await_push(&self, mut pending: &PendingPush) {
+        if let PendingPush::Copying(here, copied) = pending {
             // `finish_push` reads the outcome.
             let _ = copied.wait().await;
-            underway = here;
+            pending = here;
         }
-        if let (Underway::Waits { commit, .. }, Some(journal)) = (underway, self.queues.services.journal()) {
+        if let (PendingPush::Waits { commit, .. }, Some(storage)) = (pending, self.queues.services.storage()) {
             // `finish_push` reads the outcome.
-            let _ = journal.store().ended(*commit).await;
+            let _ = storage.store().ended(*commit).await;
         }
     }
 
-    pub(crate) async fn finish_push(&self, underway: Underway) -> Result<Receipt, PushError> {
-        self.await_push(&underway).await;
-        let (mut notifier, commit) = match underway {
-            Underway::Done(receipt) => return receipt,
-            Underway::Copying(here, copied) => {
+    pub(crate) async fn finish_push(&self, pending: PendingPush) -> Result<Receipt, PushError> {
+        self.await_push(&pending).await;
+        let (mut notifier, commit) = match pending {
+            PendingPush::Done(receipt) => return receipt,
+            PendingPush::Copying(here, copied) => {
                 let receipt = Box::pin(self.finish_push(*here)).await?;
                 return copied
                     .wait()
@@ -334,10 +342,10 @@ impl Pusher<'_> {
                     .map(|()| receipt)
                     .map_err(|why| PushError::Refused { queue: Arc::clone(&self.shared_queue.name), why });
             }
-            Underway::Waits { notifier, commit } => (notifier, commit),
+            PendingPush::Waits { notifier, commit } => (notifier, commit),
         };
-        if let Some(journal) = self.queues.services.journal()
-            && let Some(answer) = Accepted::by(journal, commit)
+        if let Some(storage) = self.queues.services.storage()
+            && let Some(answer) = Accepted::by(storage, commit)
         {
             let has_failed = answer.is_err();
             notifier.answer_first(answer);

@@ -381,7 +381,7 @@ mod tests {
     use primer_core::message::{Message, NEVER_MS, Parts};
 
     use super::*;
-    use crate::{message::item::Item, store::Whereabouts};
+    use crate::{message::item::Item, store::Location};
 
     #[test]
     fn notes_come_back_and_short_ones_are_none() {
@@ -404,7 +404,7 @@ mod tests {
             sent: Sent { qos: 2, retain: true, hops: 3 },
         };
         let mut bytes = Vec::new();
-        note(&mut bytes, 7, 5, &Item::new(message.clone(), Whereabouts::Nowhere, 5, 7, extra.clone()).extra(), None);
+        note(&mut bytes, 7, 5, &Item::new(message.clone(), Location::Nowhere, 5, 7, extra.clone()).extra(), None);
         let read = read_note(&bytes).unwrap();
         assert_eq!((read.priority, read.time_unix_ms, read.extra.due_at), (7, 5, Some(SteadyTime::from_ms(77))));
         assert_eq!(read.extra.expires_at, Some(SteadyTime::from_ms(88)));
@@ -413,7 +413,7 @@ mod tests {
         assert_eq!((read.extra.user, read.extra.sent), (extra.user, extra.sent));
         assert!((0..bytes.len()).all(|len| read_note(&bytes[..len]).is_none()));
         let by_topic = Extra { key: Some(message.topic_bytes().into()), ..Extra::default() };
-        let item = Item::new(message, Whereabouts::Nowhere, 5, 4, by_topic.clone());
+        let item = Item::new(message, Location::Nowhere, 5, 4, by_topic.clone());
         assert!(item.rare.is_none() && item.extra().key == by_topic.key);
         note(&mut bytes, 4, 5, &Extra::default(), None);
         assert_eq!(bytes.len(), 10, "a plain message has a short note");

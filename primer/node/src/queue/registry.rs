@@ -321,12 +321,12 @@ impl Registry {
             }
             state.is_ended = true;
             state.replicated = None;
-            if let (Some(kept), Some(journal)) = (state.kept.take(), queues.services.journal()) {
+            if let (Some(kept), Some(storage)) = (state.kept.take(), queues.services.storage()) {
                 // Before another queue can get this name. Two queues with the same name could not be restored after a
                 // crash.
                 let mut draft = std::mem::take(&mut state.draft);
                 draft.change(Change::Drop(kept.id));
-                journal.store().note(draft);
+                storage.store().note(draft);
             }
             by_name.remove(&shared_queue.name);
             by_key.remove(&shared_queue.key);

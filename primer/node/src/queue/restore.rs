@@ -8,7 +8,7 @@ use std::{
 
 use primer_core::{
     queue::{GroupId, Idle, Position, Queue},
-    shares::PartyId,
+    shares::TenantId,
     time::SteadyTime,
 };
 use primer_mesh::{queue::replicated::FoundReplica, session::MessageId};
@@ -25,7 +25,8 @@ use crate::{
     message::item::{self, Shared},
     queue::queues::Queues,
     store::{
-        self, Change, Draft, Intervals, Journal, Outline, QueueId, QueueState, Run, Shown, StoreState, Stored, content,
+        self, Change, Draft, Intervals, MessageMeta, NodeStorage, QueueId, QueueState, Run, ScanItem, StoreState,
+        Stored, content,
     },
 };
 
@@ -90,7 +91,7 @@ impl FoundQueue {
 
     /// Takes messages that the same groups need.
     fn take_alike(&mut self, clock: &Clock, state: &StoreState, run: &Run, due_ms: Option<u64>) {
-        let Run { position, outline, .. } = *run;
+        let Run { position, meta, .. } = *run;
         let count = u64::from(run.count);
         let wants = |group| {
             let FoundGroup { id, from } = self.groups[&group];
@@ -98,8 +99,8 @@ impl FoundQueue {
         };
         let span = store::span(clock, run, item::cost(0) as u32);
         let len = self.machine.len();
-        let party = PartyId::from_bits(outline.party);
-        if !self.machine.restore(outline.priority, due_ms, span, party, wants) {
+        let tenant = TenantId::from_bits(meta.tenant);
+        if !self.machine.restore(meta.priority, due_ms, span, tenant, wants) {
             return;
         }
         self.messages += count;
@@ -107,7 +108,7 @@ impl FoundQueue {
         if is_finished {
             self.finished.insert(position, position + count - 1);
         }
-        let Some((writer, number)) = outline.message_id else { return };
+        let Some((writer, number)) = meta.message_id else { return };
         if is_finished {
             self.replica.finished.extend((0..count).map(|steps| MessageId { writer, number: number + steps }));
         } else {
@@ -117,19 +118,19 @@ impl FoundQueue {
 }
 
 impl FoundMessages {
-    /// Returns the outline of a message of a queue, unless the message is delayed.
-    pub(crate) fn outline(name: &[u8], stored: &Stored<'_>) -> Option<Outline> {
+    /// Returns the metadata of a message of a queue, unless the message is delayed.
+    pub(crate) fn meta(name: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
         name.first().filter(|kind| **kind == record::QUEUE)?;
         let note = note_of(stored).filter(|note| note.extra.due_at.is_none())?;
-        Some(outline_of(stored, &note))
+        Some(meta_of(stored, &note))
     }
 
     /// Adds messages. Returns `false` if they belong to no queue.
-    pub(crate) fn take(&mut self, clock: &Clock, state: &StoreState, shown: &Shown<'_>) -> bool {
+    pub(crate) fn take(&mut self, clock: &Clock, state: &StoreState, scan_item: &ScanItem<'_>) -> bool {
         let is_queue = |id| state.queue(id).is_some_and(|queue| queue.name.first() == Some(&record::QUEUE));
-        match shown {
-            Shown::Run(run) if is_queue(run.queue) => self.found(state, run.queue).take(clock, state, run),
-            Shown::Message(stored) if is_queue(stored.queue) => self.take_whole(clock, state, stored),
+        match scan_item {
+            ScanItem::Run(run) if is_queue(run.queue) => self.found(state, run.queue).take(clock, state, run),
+            ScanItem::Message(stored) if is_queue(stored.queue) => self.take_whole(clock, state, stored),
             _ => return false,
         }
         true
@@ -141,7 +142,7 @@ impl FoundMessages {
             return;
         };
         let due_ms = note.extra.due_at.map(|due| clock.from_steady(Some(due)));
-        let run = Run::of(stored, outline_of(stored, &note));
+        let run = Run::of(stored, meta_of(stored, &note));
         self.found(state, stored.queue).take_alike(clock, state, &run, due_ms.filter(|at| *at > clock.now_ms()));
     }
 
@@ -151,7 +152,7 @@ impl FoundMessages {
     }
 
     /// Restores all queues. Call this before the first push.
-    pub(crate) fn restore(mut self, queues: &Arc<Queues>, journal: &Journal, state: &StoreState) {
+    pub(crate) fn restore(mut self, queues: &Arc<Queues>, storage: &NodeStorage, state: &StoreState) {
         let mut draft = Draft::default();
         for (id, known) in state.queues() {
             let Some((&record::QUEUE, name)) = known.name.split_first() else { continue };
@@ -176,7 +177,7 @@ impl FoundMessages {
             draft.change(Change::Drop(orphan));
         }
         queues.services.drops.add(Reason::Damaged, self.left_out);
-        journal.store().note(draft);
+        storage.store().note(draft);
     }
 }
 
@@ -185,10 +186,10 @@ fn note_of(stored: &Stored<'_>) -> Option<Note> {
     record::read_note(stored.note).filter(|_| content::parts(stored.content, 0).is_some())
 }
 
-fn outline_of(stored: &Stored<'_>, note: &Note) -> Outline {
-    Outline {
+fn meta_of(stored: &Stored<'_>, note: &Note) -> MessageMeta {
+    MessageMeta {
         priority: note.priority,
-        party: PartyId::of_user(note.extra.user.as_deref()).to_bits(),
+        tenant: TenantId::of_user(note.extra.user.as_deref()).to_bits(),
         message_id: note.message_id.map(|id| (id.writer, id.number)),
         expires_steady_ms: note.expires_at(stored.expires_steady_ms).map(SteadyTime::as_ms),
     }
@@ -216,7 +217,7 @@ fn restore_one(
     (kept_id, known): (QueueId, &QueueState),
     FoundQueue { mut machine, groups, messages, finished, mut replica }: FoundQueue,
 ) {
-    if queues.services.journal().is_some_and(|journal| journal.is_damaged) {
+    if queues.services.storage().is_some_and(|storage| storage.is_damaged) {
         let missing = count_missing(known, machine.next_position().0, messages);
         machine.count_lost(missing);
         queues.services.drops.add(Reason::Damaged, missing);

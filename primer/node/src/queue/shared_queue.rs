@@ -22,10 +22,11 @@ use primer_core::{
     limits::READY_HOT_BYTES,
     message::Message,
     queue::{
-        ConsumerId, Credit, Death, EndReason, Event, GroupId, GroupOptions, Left, Position, Pushed, Queue, Role, Stub,
+        ConsumerId, Credit, DeadLetterReason, EndReason, Event, GroupId, GroupOptions, Left, Position, Pushed, Queue,
+        Role, Stub,
         name::{self, DEFAULT_GROUP},
     },
-    shares::PartyId,
+    shares::TenantId,
 };
 use primer_mesh::{
     id::NodeId,
@@ -57,12 +58,12 @@ use super::{
 use crate::{
     budget::KeptCharge,
     cluster::Confirmation,
-    definition::{Definition, Keeping},
+    definition::{Definition, Durability},
     drops::Reason,
     limits::COPIES_DISK_PERCENT,
     message::item::{DeadLetter, Item, PushOptions, Shared},
     services::Handle,
-    store::{self, CommitId, Draft, QueueId, Ticket, Whereabouts, content, want},
+    store::{self, CommitId, Draft, Location, QueueId, Ticket, content, want},
 };
 use prost::Message as _;
 
@@ -249,9 +250,9 @@ impl SharedQueue {
         let at = match (&state.kept, offer.ticket) {
             (Some(_), Some(ticket)) => {
                 state.make_room_on_disk(queues, offer.is_own, overflow)?;
-                Whereabouts::With(Arc::clone(ticket))
+                Location::With(Arc::clone(ticket))
             }
-            _ => Whereabouts::Nowhere,
+            _ => Location::Nowhere,
         };
         let expires_at_ms = offer.message.expires_at_ms();
         let message = state.bounded(now_ms, offer.message, ttl_ms);
@@ -284,7 +285,7 @@ impl SharedQueue {
         if !is_duplicate {
             state.trimmed_bytes = state.trimmed_bytes.saturating_sub(cost);
         }
-        let is_at_once = state.definition.sync != Keeping::Batch;
+        let is_at_once = state.definition.sync != Durability::Batch;
         let note = state.kept.as_ref().map(|kept| kept.id).map(|queue| (queue, note));
         let has_id = id.is_some();
         id.into_iter().for_each(|id| state.keep_id(queues, now_ms, &id, position));
@@ -295,9 +296,9 @@ impl SharedQueue {
             let may_finish_soon = has_consumers && !has_id && due_ms.is_none();
             if may_finish_soon
                 && let Some(kept) = &mut state.kept
-                && let Some(journal) = queues.services.journal()
+                && let Some(storage) = queues.services.storage()
             {
-                kept.promptness.on_arrival(now_ms, journal.store().delivery_wait(), position.0, ticket);
+                kept.latency_probe.on_arrival(now_ms, storage.store().delivery_wait(), position.0, ticket);
             }
         }
         Ok(Taken { position, is_duplicate, accepted, note: note.filter(|_| !is_duplicate), is_at_once })
@@ -310,13 +311,13 @@ impl SharedQueue {
         name: &str,
         options: Option<GroupOptions>,
         from_now: bool,
-        party: PartyId,
+        tenant: TenantId,
     ) -> Option<GroupId> {
         self.with(queues, |state, _| {
             let options = options.unwrap_or_else(|| state.definition.group());
             let needs_place = name != DEFAULT_GROUP && state.machine.groups().all(|(_, known, _)| known != name);
-            if needs_place && state.has_share_of_groups(party) {
-                state.remove_unused_group(&self.name, queues.services.clock.steady_time(), Some(party))?;
+            if needs_place && state.has_share_of_groups(tenant) {
+                state.remove_unused_group(&self.name, queues.services.clock.steady_time(), Some(tenant))?;
             }
             let added = state.machine.add_group(name, options, from_now);
             let (group, is_new) = match added {
@@ -328,8 +329,8 @@ impl SharedQueue {
             };
             if is_new {
                 let from = if from_now { state.machine.next_position().0 } else { 0 };
-                if party != PartyId::NOBODY {
-                    state.group_creators.insert(group, party);
+                if tenant != TenantId::NOBODY {
+                    state.group_creators.insert(group, tenant);
                 }
                 state.keep_group(queues, group, name, options, from);
                 state.share_group(queues, group);
@@ -353,7 +354,7 @@ impl SharedQueue {
     /// Returns the number of messages that consumers hold.
     pub(crate) fn leased(&self) -> usize {
         let state = self.state.lock();
-        state.machine.groups().map(|(group, ..)| state.machine.group_figures(group).leased).sum()
+        state.machine.groups().map(|(group, ..)| state.machine.group_stats(group).leased).sum()
     }
 
     /// Adds a consumer to a group, which is given by identifier and name, because a new group may have the identifier
@@ -463,7 +464,7 @@ impl SharedQueue {
         let unsent = replicated.send_copies(now_ms, &state.machine, to, outbox.room(now_ms), part, encode);
         replicated.release_permits();
         if let Some(Unsent::Stored(from)) = unsent
-            && let Some((kept, journal)) = state.kept.as_ref().zip(queues.services.journal())
+            && let Some((kept, storage)) = state.kept.as_ref().zip(queues.services.storage())
             && let Ok(permit) = Arc::clone(&outbox.reads).try_acquire_owned()
         {
             replicated.permits.insert(to, permit);
@@ -471,7 +472,7 @@ impl SharedQueue {
             let wants = stubs.iter().map(|stub| want(kept.id, stub)).collect();
             let me = Arc::clone(self);
             let queues = queues.handle();
-            journal.store().load(wants, move |loaded| me.end_load(&queues, to, &stubs, &loaded));
+            storage.store().load(wants, move |loaded| me.end_load(&queues, to, &stubs, &loaded));
         }
         unsent.is_some()
     }
@@ -557,14 +558,14 @@ impl SharedQueue {
             return Ok(false);
         };
         let is_last_resort = replicated.is_last_resort();
-        let journal = queues.services.journal().filter(|_| state.may_keep(queues));
-        if !is_last_resort && journal.is_some_and(|journal| journal.is_above(COPIES_DISK_PERCENT)) {
+        let storage = queues.services.storage().filter(|_| state.may_keep(queues));
+        if !is_last_resort && storage.is_some_and(|storage| storage.is_above(COPIES_DISK_PERCENT)) {
             return Err(Refused::DiskLimit);
         }
         let extra = item.extra();
         let Item { message, time_unix_ms, priority, .. } = item;
         let is_acknowledged = extra.sent.qos > 0;
-        let ticket = journal.map(|_| Arc::default());
+        let ticket = storage.map(|_| Arc::default());
         let options = PushOptions { priority, delay_ms, extra, ..PushOptions::default() };
         let offer = Offer {
             message: message.clone(),
@@ -577,8 +578,8 @@ impl SharedQueue {
             accepts_under_replication: true,
         };
         let taken = self.accept(queues, state, now_ms, offer)?;
-        if let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, journal) {
-            content::write(&mut state.draft, journal, ticket, queue, taken.position.0, &note, &message);
+        if let (Some(ticket), Some((queue, note)), Some(storage)) = (ticket, taken.note, storage) {
+            content::write(&mut state.draft, storage, ticket, queue, taken.position.0, &note, &message);
             if is_acknowledged {
                 state.draft.sync_soon();
             }
@@ -627,7 +628,7 @@ struct UnreadDeadLetter {
     letter: DeadLetter,
     why: Option<Box<str>>,
     leaves: Vec<(QueueId, Position)>,
-    at: Whereabouts,
+    at: Location,
 }
 
 /// Moves of undeliverable messages from their queues to the queues of dead letters.
@@ -645,7 +646,7 @@ impl SharedQueue {
         // The store keeps a message that other groups still need.
         let at = match &left {
             Left::Item(item) if verdict.is_gone => item.0.at.clone(),
-            _ => Whereabouts::Nowhere,
+            _ => Location::Nowhere,
         };
         if self.is_dead() {
             queues.services.drops.add(Reason::RejectedByConsumer, 1);
@@ -657,15 +658,15 @@ impl SharedQueue {
         let letter = DeadLetter {
             queue: Arc::clone(&self.name),
             group: named.map_or("", |(_, name, _)| name).into(),
-            reason: match verdict.death {
-                Death::Rejected => REASONS[0],
-                Death::Deliveries => REASONS[1],
-                Death::Overflow => REASONS[2],
+            reason: match verdict.reason {
+                DeadLetterReason::Rejected => REASONS[0],
+                DeadLetterReason::Deliveries => REASONS[1],
+                DeadLetterReason::Overflow => REASONS[2],
             },
             deliveries: verdict.deliveries,
             died_unix_ms: queues.services.clock.unix_ms(),
         };
-        let why = state.reject_reason.take_if(|_| verdict.death == Death::Rejected);
+        let why = state.reject_reason.take_if(|_| verdict.reason == DeadLetterReason::Rejected);
         queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
         state.hold_floor(position);
         match left {
@@ -682,13 +683,13 @@ impl SharedQueue {
     /// Moves a message that is only in the store, after reading it. Until then, the stored message does not change.
     fn dead_letter_stored(self: &Arc<Self>, queues: &Arc<Queues>, state: &QueueState, unread: UnreadDeadLetter) {
         let UnreadDeadLetter { stub, letter, why, leaves, at } = unread;
-        let (Some(kept), Some(journal)) = (&state.kept, queues.services.journal()) else { return };
+        let (Some(kept), Some(storage)) = (&state.kept, queues.services.storage()) else { return };
         let wanted = want(kept.id, &stub);
         let queues = queues.handle();
         let origin = Arc::clone(self);
         let position = stub.position;
-        journal.store().load(vec![wanted], move |loaded| {
-            let (Some(journal), Some(one)) = (queues.services.journal(), loaded.first()) else { return };
+        storage.store().load(vec![wanted], move |loaded| {
+            let (Some(storage), Some(one)) = (queues.services.storage(), loaded.first()) else { return };
             let mut draft = Draft::default();
             let mut begun = None;
             match read(&queues.services.clock, one, &stub) {
@@ -710,7 +711,7 @@ impl SharedQueue {
                     origin.state.lock().let_go_of_floor(position);
                 }
             }
-            let commit = journal.store().submit(draft);
+            let commit = storage.store().submit(draft);
             queues.dead_letters.add(Some(commit), begun.into_iter().collect());
             queues.timers.nudge();
         });
@@ -766,10 +767,10 @@ impl SharedQueue {
         let mut commit = None;
         if !held.is_empty() {
             commit = self.deliver_when_durable(queues, state, held);
-        } else if let Some(journal) = queues.services.journal()
+        } else if let Some(storage) = queues.services.storage()
             && !state.draft.is_empty()
         {
-            commit = Some(journal.store().note(std::mem::take(&mut state.draft)));
+            commit = Some(storage.store().note(std::mem::take(&mut state.draft)));
         }
         if !dead_letters.is_empty() {
             queues.dead_letters.add(commit, dead_letters);
@@ -783,8 +784,8 @@ impl SharedQueue {
         let bytes = if state.is_ended { 0 } else { bytes };
         let is_stored = state.kept.is_some() && !state.machine.may_evict() && !state.is_ended;
         state.charge.keep(&queues.services.budget, bytes, if is_stored { state.machine.bytes() } else { 0 });
-        if let Some((party, charge)) = &mut state.begun_by {
-            charge.set(party, bytes);
+        if let Some((tenant, charge)) = &mut state.begun_by {
+            charge.set(tenant, bytes);
         }
     }
 
@@ -814,14 +815,14 @@ impl SharedQueue {
                     }
                 }
                 Event::Done { group, position, fate, attempts, left } => match (fate, left) {
-                    (EndReason::Dead(death), Some(left)) => {
-                        let verdict = Verdict { group: Some(group), deliveries: attempts, death, is_gone: false };
+                    (EndReason::Dead(reason), Some(left)) => {
+                        let verdict = Verdict { group: Some(group), deliveries: attempts, reason, is_gone: false };
                         self.dead_letter(queues, state, position, left, &verdict);
                     }
                     _ => state.group_is_done(group, position),
                 },
-                Event::Gone { group, position, fate: EndReason::Dead(death), attempts, left } => {
-                    let verdict = Verdict { group, deliveries: attempts, death, is_gone: true };
+                Event::Gone { group, position, fate: EndReason::Dead(reason), attempts, left } => {
+                    let verdict = Verdict { group, deliveries: attempts, reason, is_gone: true };
                     self.dead_letter(queues, state, position, left, &verdict);
                 }
                 Event::Gone { group, position, fate, attempts, left } => {
@@ -888,8 +889,8 @@ impl SharedQueue {
                 // A stopping node keeps the token.
                 let _ = known.wait().await;
             }
-            let is_durable = match queues.services.journal().zip(commit) {
-                Some((journal, commit)) => journal.store().ended(commit).await,
+            let is_durable = match queues.services.storage().zip(commit) {
+                Some((storage, commit)) => storage.store().ended(commit).await,
                 None => true,
             };
             if is_durable {
@@ -951,7 +952,7 @@ impl SharedQueue {
         PushInDraft { message, options, time_unix_ms, is_own, is_held, deferral }: PushInDraft<'_>,
         draft: &mut Draft,
     ) -> Result<PushedInDraft, Refused> {
-        let ticket = queues.services.journal().map(|_| Arc::default());
+        let ticket = queues.services.storage().map(|_| Arc::default());
         let unix_ms = queues.services.clock.unix_ms();
         let ticket_of_it = ticket.as_ref();
         let message_of_it = message.compact();
@@ -972,13 +973,13 @@ impl SharedQueue {
         let pushed = taken.map(|taken| {
             let position = taken.position;
             let is_duplicate = taken.is_duplicate;
-            let (Some(ticket), Some((queue, note)), Some(journal)) = (ticket, taken.note, queues.services.journal())
+            let (Some(ticket), Some((queue, note)), Some(storage)) = (ticket, taken.note, queues.services.storage())
             else {
                 return PushedInDraft { position, is_kept: false, is_held: false, is_duplicate };
             };
             if !state.draft.is_empty() {
                 // The definition of the queue has to be stored before its first message, and before concurrent pushes.
-                journal.store().note(std::mem::take(&mut state.draft));
+                storage.store().note(std::mem::take(&mut state.draft));
             }
             if let Some(Deferral { delay_ms, .. }) = deferral {
                 let due_ms = now_ms.saturating_add(delay_ms);
@@ -986,7 +987,7 @@ impl SharedQueue {
                 let one = Unwritten { due_ms, ticket, place, note, message: message.clone(), confirmation: None };
                 state.deferred.get_or_insert_default().add(one);
             } else {
-                content::write(draft, journal, ticket, queue, position.0, &note, message);
+                content::write(draft, storage, ticket, queue, position.0, &note, message);
             }
             let is_held = is_held && !is_duplicate;
             if is_held {
@@ -1012,7 +1013,7 @@ impl SharedQueue {
             return;
         }
         let stubs = state.machine.take_to_load();
-        let (Some(kept), Some(journal)) = (&state.kept, queues.services.journal()) else { return };
+        let (Some(kept), Some(storage)) = (&state.kept, queues.services.storage()) else { return };
         if stubs.is_empty() {
             return;
         }
@@ -1023,7 +1024,7 @@ impl SharedQueue {
         let queues = queues.handle();
         let mut last = None;
         // Decoded before the lock is taken, so that the consumers can go on meanwhile.
-        journal.store().load_with(
+        storage.store().load_with(
             wants,
             move |index, one| load::decode(&clock, &one, &stubs[index], &mut last).map(Arc::new),
             move |loaded| {
@@ -1050,10 +1051,10 @@ impl SharedQueue {
 }
 
 /// Releases a message that has left its queue. Returns the place that the change about its end has to name.
-pub(crate) fn whereabouts(left: &Left<Shared>) -> Whereabouts {
+pub(crate) fn location(left: &Left<Shared>) -> Location {
     match left {
         Left::Item(item) => store::done_with(item.0.at.clone()),
-        Left::Stub(_) => Whereabouts::Nowhere,
+        Left::Stub(_) => Location::Nowhere,
     }
 }
 

@@ -14,10 +14,10 @@ use primer_core::{
     limits::GROUPS_MAX,
     message::Message,
     queue::{
-        Attempts, ConsumerId, Credit, Event, GroupFigures, GroupId, GroupOptions, Idle, Left, Overflow, Position,
-        Queue, Receipt, Role, Stale, Verdict,
+        Attempts, ConsumerId, Credit, Event, GroupId, GroupOptions, GroupStats, Idle, Left, Overflow, Position, Queue,
+        Receipt, Role, Stale, Verdict,
     },
-    shares::{PartyId, has_share_of},
+    shares::{TenantId, has_share_of},
     time::SteadyTime,
 };
 use primer_mesh::{
@@ -25,7 +25,7 @@ use primer_mesh::{
     queue::{
         Changes, Summary,
         replicated::{Copied, FoundReplica, SummaryEntry, group_change::GroupChange, stats::count},
-        wire::{self, Figures, Part},
+        wire::{self, Part, QueueStats},
     },
     session::MessageId,
 };
@@ -41,16 +41,16 @@ use super::{
         copies,
         replicated::{Holds, Replicated, Unsynced},
     },
-    shared_queue::{Offer, QueueKey, whereabouts},
+    shared_queue::{Offer, QueueKey, location},
 };
 use crate::{
     budget::{Budget, Charge, KeptCharge},
     clock::{millis, time_of},
     cluster::{Confirmation, CopySync, Redundancy},
-    definition::{Copies, Definition, Keeping},
+    definition::{Copies, Definition, Durability},
     drops::Reason,
     message::item::{Item, Shared},
-    store::{Change, CommitId, Draft, Promptness, QueueId, Whereabouts},
+    store::{Change, CommitId, Draft, LatencyProbe, Location, QueueId},
 };
 
 /// Divisor of the memory limit. An owner whose queues take less than this part may still push after all stored messages
@@ -79,7 +79,7 @@ pub(crate) struct StoredQueue {
     /// is not durable, with the number of pending moves. The floor must not rise above these positions, as the store
     /// forgets all messages below the floor.
     pub(crate) unsure: BTreeMap<u64, u32>,
-    pub(crate) promptness: Promptness,
+    pub(crate) latency_probe: LatencyProbe,
     /// True if a group has finished a written message since the summary was last stored.
     pub(crate) has_stored_gone: bool,
 }
@@ -93,7 +93,7 @@ impl StoredQueue {
             restored_below,
             attempted_below: restored_below,
             unsure: BTreeMap::new(),
-            promptness: Promptness::default(),
+            latency_probe: LatencyProbe::default(),
             has_stored_gone: false,
         }
     }
@@ -108,7 +108,7 @@ pub(crate) struct QueueState {
     pub(crate) kept: Option<Box<StoredQueue>>,
     pub(crate) inboxes: BTreeMap<(GroupId, ConsumerId), Arc<Inbox>>,
     /// Users for whom this node has created groups since its start.
-    pub(crate) group_creators: BTreeMap<GroupId, PartyId>,
+    pub(crate) group_creators: BTreeMap<GroupId, TenantId>,
     /// Buffer for events, empty between calls of `drive`.
     pub(crate) events: Vec<Event<Shared>>,
     /// Messages given up during the current call of `drive`.
@@ -128,7 +128,7 @@ pub(crate) struct QueueState {
     pub(crate) is_ended: bool,
     /// Since when the queue has been unused, if it can be forgotten.
     pub(crate) idle_since_ms: Option<u64>,
-    /// Budget of the party that created the queue, charged in addition to the node's.
+    /// Budget of the tenant that created the queue, charged in addition to the node's.
     pub(crate) begun_by: Option<(Arc<Budget>, Charge)>,
     /// At-most-once messages that wait until their delivery is durable.
     pub(crate) holding: Holding,
@@ -164,8 +164,8 @@ impl QueueState {
                 return Ok(());
             }
         }
-        let party = PartyId::of_user(offer.options.extra.user.as_deref());
-        if is_own { Ok(()) } else { self.check_memory(queues, party, offer.message.len()) }
+        let tenant = TenantId::of_user(offer.options.extra.user.as_deref());
+        if is_own { Ok(()) } else { self.check_memory(queues, tenant, offer.message.len()) }
     }
 
     pub(crate) fn overflow_for(&self, offer: &Offer<'_>, is_dead: bool) -> Overflow {
@@ -181,12 +181,12 @@ impl QueueState {
         is_own: bool,
         overflow: Overflow,
     ) -> Result<(), Refused> {
-        let Some(journal) = queues.services.journal() else { return Ok(()) };
+        let Some(storage) = queues.services.storage() else { return Ok(()) };
         if is_own || self.machine.may_evict() {
-            return journal.admits();
+            return storage.admits();
         }
-        let admitted = journal.admits_kept(&queues.services.budget);
-        if admitted.is_err() && overflow == Overflow::DropOldest && journal.admits().is_ok() {
+        let admitted = storage.admits_kept(&queues.services.budget);
+        if admitted.is_err() && overflow == Overflow::DropOldest && storage.admits().is_ok() {
             // A short queue has not filled the disk, and fits into what the share leaves free.
             let is_large = self.machine.bytes() > queues.services.budget.stored() / SMALL_PART as u64;
             if is_large && self.trimmed_bytes == 0 {
@@ -220,13 +220,13 @@ impl QueueState {
         !is_small && !self.machine.is_compact(budget.limit()) && budget.is_crowding(bytes, budget.kept())
     }
 
-    /// Checks that the node has the memory for `bytes` more of a party in this queue.
-    pub(crate) fn check_memory(&self, queues: &Queues, party: PartyId, bytes: usize) -> Result<(), Refused> {
+    /// Checks that the node has the memory for `bytes` more of a tenant in this queue.
+    pub(crate) fn check_memory(&self, queues: &Queues, tenant: TenantId, bytes: usize) -> Result<(), Refused> {
         // Owners with few bytes in queues may continue while those with many are refused. So may the other users of a
         // queue that one user has filled, but not with the last bytes.
-        let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(party, _)| party.used());
+        let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(tenant, _)| tenant.used());
         let is_large = || has() > queues.services.budget.limit() / SMALL_PART;
-        let is_anothers = || self.machine.is_filled_by_another(party);
+        let is_anothers = || self.machine.is_filled_by_another(tenant);
         let has_reserve =
             || queues.services.budget.free() > queues.services.budget.limit() / SMALL_PART && is_anothers();
         let is_too_much = || queues.services.budget.lacks_room_to_keep() && is_large() && !has_reserve();
@@ -429,7 +429,7 @@ impl QueueState {
     #[cold]
     pub(crate) fn share_events(&mut self, now_ms: u64, events: &[Event<Shared>]) {
         if let Some(replicated) = &mut self.replicated {
-            replicated.handle_events(now_ms, &self.machine, events, self.definition.sync == Keeping::Batch);
+            replicated.handle_events(now_ms, &self.machine, events, self.definition.sync == Durability::Batch);
         }
     }
 
@@ -490,16 +490,16 @@ impl QueueState {
     }
 }
 
-/// Figures of a queue in the whole cluster, also at a node that does not hold all messages.
+/// Statistics of a queue in the whole cluster, also at a node that does not hold all messages.
 impl QueueState {
-    /// Returns the figures of the leader; `None` if the local node has all messages.
-    pub(crate) fn figures_at_leader(&self) -> Option<&Figures> {
-        self.replicated.as_ref()?.figures_at_leader()
+    /// Returns the statistics of the leader; `None` if the local node has all messages.
+    pub(crate) fn stats_at_leader(&self) -> Option<&QueueStats> {
+        self.replicated.as_ref()?.stats_at_leader()
     }
 
     /// Returns the number of messages in the whole cluster.
     pub(crate) fn messages(&self) -> usize {
-        self.figures_at_leader().map_or(0, |figures| count(figures.messages.total)).max(self.machine.len())
+        self.stats_at_leader().map_or(0, |stats| count(stats.messages.total)).max(self.machine.len())
     }
 
     /// Returns true if [`messages`](Self::messages) rests on the word of a holder.
@@ -514,20 +514,20 @@ impl QueueState {
 
     /// Returns the bytes of these messages.
     pub(crate) fn bytes(&self) -> u64 {
-        self.figures_at_leader().map_or(0, |figures| figures.bytes.total).max(self.machine.bytes())
+        self.stats_at_leader().map_or(0, |stats| stats.bytes.total).max(self.machine.bytes())
     }
 
     /// Returns the publishing time of the oldest of them, unless that message is only on a disk.
     pub(crate) fn oldest(&self) -> Option<SystemTime> {
-        match self.figures_at_leader() {
-            Some(figures) => figures.oldest_unix_ms.map(time_of),
+        match self.stats_at_leader() {
+            Some(stats) => stats.oldest_unix_ms.map(time_of),
             None => self.machine.first_item().map(|item| item.0.published_at()),
         }
     }
 
-    /// Returns the figures of a group in the whole cluster. `here` are those of the local queue.
-    pub(crate) fn group_figures(&self, name: &str, here: GroupFigures) -> GroupFigures {
-        self.figures_at_leader().map_or(here, |figures| figures.of_group(name, here))
+    /// Returns the statistics of a group in the whole cluster. `here` are those of the local queue.
+    pub(crate) fn group_stats(&self, name: &str, here: GroupStats) -> GroupStats {
+        self.stats_at_leader().map_or(here, |stats| stats.of_group(name, here))
     }
 }
 
@@ -611,7 +611,7 @@ impl QueueState {
     pub(crate) fn commit_to_confirm(&mut self, queues: &Queues, part: &Part) -> Option<CommitId> {
         if part.update.as_ref().is_some_and(|update| update.wants_stored) {
             // This commit also stands for the copies of earlier drafts.
-            return queues.services.journal().map(|journal| journal.store().submit(std::mem::take(&mut self.draft)));
+            return queues.services.storage().map(|storage| storage.store().submit(std::mem::take(&mut self.draft)));
         }
         let syncs_copies = !part.copies.is_empty() && self.redundancy(queues).copy_sync == CopySync::Batch;
         syncs_copies.then(|| self.submit(queues))?
@@ -625,8 +625,8 @@ impl QueueState {
         unsynced.holds = unsynced.holds.max(holds);
         let queues = queues.handle();
         crate::system::spawn(async move {
-            if let Some(journal) = queues.services.journal() {
-                journal.store().ended(commit).await;
+            if let Some(storage) = queues.services.storage() {
+                storage.store().ended(commit).await;
             }
             queues.replicator.add(|work| work.changed.push(key.0));
         });
@@ -635,7 +635,7 @@ impl QueueState {
     /// Returns the share of the parts that is held back. Removes copies refused by the disk.
     pub(crate) fn holds(&mut self, queues: &Queues) -> Option<Holds> {
         let replicated = self.replicated.as_mut()?;
-        let store = queues.services.journal()?.store();
+        let store = queues.services.storage()?.store();
         let ended = replicated.unsynced.take_if(|unsynced| store.outcome(unsynced.last).is_some());
         if ended.is_some_and(|ended| store.last_failed() >= Some(ended.first)) {
             self.machine.end_void();
@@ -743,14 +743,14 @@ impl QueueState {
     pub(crate) fn note_gone(&mut self, queues: &Queues, Position(position): Position, left: &Left<Shared>) {
         let floor = self.floor();
         let Some(kept) = &mut self.kept else { return };
-        kept.promptness.on_finished(position, || queues.services.clock.now_ms());
-        let at = match (whereabouts(left), left) {
+        kept.latency_probe.on_finished(position, || queues.services.clock.now_ms());
+        let at = match (location(left), left) {
             // The removal has to be written even if the message never is: a start keeps an identifier only if the store
             // knows its position.
-            (Whereabouts::Released(_), Left::Item(item)) if item.0.id().is_some() => Whereabouts::Nowhere,
+            (Location::Released(_), Left::Item(item)) if item.0.id().is_some() => Location::Nowhere,
             (at, _) => at,
         };
-        kept.has_stored_gone |= !matches!(at, Whereabouts::Released(_));
+        kept.has_stored_gone |= !matches!(at, Location::Released(_));
         self.draft.change(Change::Gone { queue: kept.id, position, floor, at });
     }
 
@@ -769,7 +769,7 @@ impl QueueState {
         let Some(queue) = kept.groups.get(&group) else { return };
         kept.has_stored_gone = true;
         let position = position.0;
-        let at = Whereabouts::Nowhere;
+        let at = Location::Nowhere;
         self.draft.change(Change::Gone { queue: *queue, position, floor, at });
     }
 
@@ -796,22 +796,22 @@ impl QueueState {
 /// Removal of groups without consumers.
 impl QueueState {
     /// Makes room for another group by removing the group that has been idle for the longest time among those that
-    /// never acknowledged a message. With `of`, only the groups of that party count. Returns `None` if there is none.
-    pub(super) fn remove_unused_group(&mut self, queue: &str, now: SteadyTime, of: Option<PartyId>) -> Option<()> {
+    /// never acknowledged a message. With `of`, only the groups of that tenant count. Returns `None` if there is none.
+    pub(super) fn remove_unused_group(&mut self, queue: &str, now: SteadyTime, of: Option<TenantId>) -> Option<()> {
         self.definition.group_expiry?; // idle groups are never removed
         let unused = self.machine.idle_groups(now).filter(|idle| !idle.has_worked);
-        let is_eligible = |idle: &Idle| of.is_none_or(|party| self.group_creators.get(&idle.group) == Some(&party));
+        let is_eligible = |idle: &Idle| of.is_none_or(|tenant| self.group_creators.get(&idle.group) == Some(&tenant));
         let oldest = unused.filter(is_eligible).min_by_key(|idle| idle.since)?;
         self.end_idle_group(queue, oldest, now);
         Some(())
     }
 
-    /// Returns true if a party has created its share of the groups.
-    pub(super) fn has_share_of_groups(&mut self, party: PartyId) -> bool {
+    /// Returns true if a tenant has created its share of the groups.
+    pub(super) fn has_share_of_groups(&mut self, tenant: TenantId) -> bool {
         self.group_creators.retain(|group, _| self.machine.groups().any(|(known, ..)| known == *group));
         let creators =
             self.machine.groups().map(|(group, ..)| self.group_creators.get(&group).copied().unwrap_or_default());
-        has_share_of(party, GROUPS_MAX, creators)
+        has_share_of(tenant, GROUPS_MAX, creators)
     }
 
     fn end_idle_group(&mut self, queue: &str, idle: Idle, now: SteadyTime) {
@@ -857,11 +857,11 @@ impl QueueState {
 impl QueueState {
     /// Records the queue in the store, unless it is there already or belongs in memory only.
     pub(crate) fn begin_keeping(&mut self, name: &str, queues: &Queues) {
-        let Some(journal) = queues.services.journal() else { return };
-        if self.definition.sync == Keeping::Memory || self.kept.is_some() || self.is_ended {
+        let Some(storage) = queues.services.storage() else { return };
+        if self.definition.sync == Durability::Memory || self.kept.is_some() || self.is_ended {
             return;
         }
-        let id = journal.store().new_queue();
+        let id = storage.store().new_queue();
         self.draft.change(Change::Define { queue: id, name: record::queue_name(name) });
         self.kept = Some(Box::new(StoredQueue::new(id, 0)));
         if self.is_own {
@@ -881,7 +881,7 @@ impl QueueState {
     /// Returns true if messages are to be written to the store. A queue that is on the disk stays there, even if its
     /// definition changes to memory only.
     pub(crate) fn may_keep(&self, queues: &Queues) -> bool {
-        queues.services.journal().is_some() && (self.kept.is_some() || self.definition.sync != Keeping::Memory)
+        queues.services.storage().is_some() && (self.kept.is_some() || self.definition.sync != Durability::Memory)
     }
 
     /// Records the queue's own definition in the store.
@@ -893,8 +893,8 @@ impl QueueState {
 
     /// Records a group in the store.
     pub(crate) fn keep_group(&mut self, queues: &Queues, group: GroupId, name: &str, options: GroupOptions, from: u64) {
-        let (Some(kept), Some(journal)) = (&mut self.kept, queues.services.journal()) else { return };
-        let id = journal.store().new_queue();
+        let (Some(kept), Some(storage)) = (&mut self.kept, queues.services.storage()) else { return };
+        let id = storage.store().new_queue();
         kept.groups.insert(group, id);
         self.draft.change(Change::Define { queue: id, name: record::group_name(kept.id, name) });
         let key = record::OPTIONS.into();
@@ -924,8 +924,8 @@ impl QueueState {
 
     /// Submits the draft. Returns its commit, or `None` if there is nothing to write.
     pub(crate) fn submit(&mut self, queues: &Queues) -> Option<CommitId> {
-        let journal = queues.services.journal()?;
-        (!self.draft.is_empty()).then(|| journal.store().submit_messages(std::mem::take(&mut self.draft)))
+        let storage = queues.services.storage()?;
+        (!self.draft.is_empty()).then(|| storage.store().submit_messages(std::mem::take(&mut self.draft)))
     }
 }
 

@@ -17,7 +17,7 @@ use super::shared_queue::QueueKey;
 use crate::{
     clock::Clock,
     queue::queues::Queues,
-    store::{Journal, Positions, eviction},
+    store::{NodeStorage, Positions, eviction},
 };
 
 /// Time between two looks at all queues.
@@ -89,7 +89,7 @@ pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<Timers>, clock: Clock) {
         look_at_due(&queues).await;
         queues.dead_letters.complete(&queues);
         if Instant::now() >= next_look {
-            queues.services.journal().into_iter().for_each(Journal::look_at_clock);
+            queues.services.storage().into_iter().for_each(NodeStorage::look_at_clock);
             count_missed_time(&queues, &mut counted_ms);
             make_room(&queues, &mut answered);
             handle_damage(&queues);
@@ -155,19 +155,19 @@ async fn sweep(queues: &Arc<Queues>) {
 /// Evicts messages from queues when the store's budget is used up. If the node has a frontend, the frontend does this
 /// instead, because it has messages of its own in the store.
 fn make_room(queues: &Arc<Queues>, answered: &mut u64) {
-    let Some(journal) = queues.services.journal().filter(|_| !queues.services.has_frontend()) else { return };
-    let asked = journal.store().room();
+    let Some(storage) = queues.services.storage().filter(|_| !queues.services.has_frontend()) else { return };
+    let asked = storage.store().room();
     if asked.number > *answered {
         let freed = eviction::make_room(&asked, super::eviction::holders(queues));
-        journal.store().evicted(asked.number, freed);
+        storage.store().evicted(asked.number, freed);
         *answered = asked.number;
     }
 }
 
 /// Lets the queues give up the messages that the store has lost. A frontend does this instead, as with evictions.
 fn handle_damage(queues: &Arc<Queues>) {
-    let journal = queues.services.journal().filter(|_| !queues.services.has_frontend());
-    if let Some(lost) = journal.and_then(|journal| journal.store().take_lost()) {
+    let storage = queues.services.storage().filter(|_| !queues.services.has_frontend());
+    if let Some(lost) = storage.and_then(|storage| storage.store().take_lost()) {
         lose(queues, &lost);
     }
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 pub use primer_core::message_bytes::{head, message, parts};
 use primer_core::{message::Message, time::SteadyTime};
 
-use super::{Destinations, Draft, Journal, QueueId, Ticket};
+use super::{Destinations, Draft, NodeStorage, QueueId, Ticket};
 
 /// Adds a message with one destination to a draft.
 pub(crate) fn write(
     draft: &mut Draft,
-    journal: &Journal,
+    storage: &NodeStorage,
     ticket: Arc<Ticket>,
     queue: QueueId,
     position: u64,
@@ -21,6 +21,6 @@ pub(crate) fn write(
     destinations.push(queue, position, note);
     let head = head(message.topic(), message.properties());
     let content = [&head[..], message.topic().as_bytes(), message.properties(), message.payload()];
-    let expires_at = journal.to_steady(message.expires_at_ms());
+    let expires_at = storage.to_steady(message.expires_at_ms());
     draft.message(ticket, &destinations, expires_at.map(SteadyTime::as_ms), &content);
 }

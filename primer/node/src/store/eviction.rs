@@ -10,8 +10,8 @@ pub(crate) type Holders = Vec<Box<dyn Holder>>;
 
 /// Owner of messages in the store, able to evict them.
 pub trait Holder: Send + Sync {
-    /// Returns the identifier of the party that owns the messages. All holders of one party count together.
-    fn party(&self) -> usize;
+    /// Returns the identifier of the tenant that owns the messages. All holders of one tenant count together.
+    fn tenant(&self) -> usize;
 
     /// Returns the number of bytes of the messages.
     fn bytes(&self) -> u64;
@@ -48,25 +48,25 @@ pub(crate) fn make_room(room: &Room, mut left: Holders) -> u64 {
     freed
 }
 
-/// Splits off the largest holders: in each party with at least half the bytes of the largest party, the holders with at
-/// least half the bytes of the party's largest holder. Holders of similar size evict together, because a message that
-/// several of them share is only free when all have evicted it.
+/// Splits off the largest holders: in each tenant with at least half the bytes of the largest tenant, the holders with
+/// at least half the bytes of the tenant's largest holder. Holders of similar size evict together, because a message
+/// that several of them share is only free when all have evicted it.
 fn split_off_large(all: Vec<Box<dyn Holder>>) -> (Holders, Holders) {
     #[derive(Default)]
-    struct Party {
+    struct Tenant {
         bytes: u64,
         largest: u64,
     }
-    let sizes: Vec<(usize, u64)> = all.iter().map(|holder| (holder.party(), holder.bytes())).collect();
-    let mut parties: HashMap<usize, Party> = HashMap::new();
-    for (party, bytes) in &sizes {
-        let party = parties.entry(*party).or_default();
-        party.bytes += bytes;
-        party.largest = party.largest.max(*bytes);
+    let sizes: Vec<(usize, u64)> = all.iter().map(|holder| (holder.tenant(), holder.bytes())).collect();
+    let mut tenants: HashMap<usize, Tenant> = HashMap::new();
+    for (tenant, bytes) in &sizes {
+        let tenant = tenants.entry(*tenant).or_default();
+        tenant.bytes += bytes;
+        tenant.largest = tenant.largest.max(*bytes);
     }
-    let most = parties.values().map(|party| party.bytes).max().unwrap_or(0);
-    let is_large = |(party, bytes): &(usize, u64)| {
-        parties.get(party).is_some_and(|party| party.bytes >= most / 2 && *bytes >= party.largest / 2)
+    let most = tenants.values().map(|tenant| tenant.bytes).max().unwrap_or(0);
+    let is_large = |(tenant, bytes): &(usize, u64)| {
+        tenants.get(tenant).is_some_and(|tenant| tenant.bytes >= most / 2 && *bytes >= tenant.largest / 2)
     };
     let mut large = Vec::new();
     let mut rest = Vec::new();
@@ -85,7 +85,7 @@ mod tests {
     struct Fake(usize, Mutex<u64>);
 
     impl Holder for Fake {
-        fn party(&self) -> usize {
+        fn tenant(&self) -> usize {
             self.0
         }
 
@@ -99,9 +99,9 @@ mod tests {
     }
 
     fn large(all: &[(usize, u64)]) -> Vec<(usize, u64)> {
-        let all = all.iter().map(|(party, bytes)| Box::new(Fake(*party, Mutex::new(*bytes))) as Box<dyn Holder>);
+        let all = all.iter().map(|(tenant, bytes)| Box::new(Fake(*tenant, Mutex::new(*bytes))) as Box<dyn Holder>);
         let (large, _) = split_off_large(all.collect());
-        large.iter().map(|holder| (holder.party(), holder.bytes())).collect()
+        large.iter().map(|holder| (holder.tenant(), holder.bytes())).collect()
     }
 
     #[test]
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(large(&[(1, 0)]), [(1, 0)], "nobody is left out for ever");
     }
 
-    /// Many small sessions of one party count as one large owner.
+    /// Many small sessions of one tenant count as one large owner.
     #[test]
     fn what_one_has_in_many_places_counts_together() {
         let mut all: Vec<(usize, u64)> = vec![(1, 10); 20];

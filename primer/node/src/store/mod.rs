@@ -27,12 +27,12 @@ use crate::{
 pub use self::table_name::{TABLE_STAMP, read_table_name, table_name};
 pub use crate::clock::Stamp;
 pub use primer_storage::{
-    Cause, Change, CommitId, Destinations, Disk, DiskError, Draft, Figures, Folder, FolderError, Image, ImageHandle,
-    Intervals, Loaded, LoadedMessage, Move, OpenError, Options, Outline, Outliner, PackedMap, Patience, Positions,
-    Promptness, QueueId, QueueState, Report, Room, Run, Shown, Store, StoreState, Stored, Sync, Ticket, Want, Wear,
-    Whereabouts,
+    Cause, Change, CommitId, Destinations, Disk, DiskError, Draft, Folder, FolderError, Image, ImageHandle, Intervals,
+    LatencyProbe, Loaded, LoadedMessage, Location, MessageMeta, MetaReader, Move, OpenError, Options, PackedMap,
+    Patience, Positions, QueueId, QueueState, Report, Room, Run, ScanItem, Store, StoreState, StoreStats, Stored, Sync,
+    Ticket, Want, Wear,
     limits::BUDGET_BYTES_MIN,
-    offline::{Building, Checked, FileCheck, FileFigures, Reading, check},
+    offline::{Building, Checked, FileCheck, FileStats, Reading, check},
 };
 
 /// Internal queue of the node, for its retained messages.
@@ -68,14 +68,14 @@ pub struct StoredMessage {
     /// Position in the queue.
     pub position: u64,
     /// Place in the store.
-    pub at: Whereabouts,
+    pub at: Location,
 }
 
 impl StoredMessage {
     /// Creates the place of a message that is about to be submitted.
     #[must_use]
     pub fn with(position: u64, ticket: &Arc<Ticket>) -> Self {
-        Self { position, at: Whereabouts::With(Arc::clone(ticket)) }
+        Self { position, at: Location::With(Arc::clone(ticket)) }
     }
 
     /// Returns the change that removes the message from the queue.
@@ -93,16 +93,16 @@ impl StoredMessage {
 
 /// Releases a message that may not be written yet. Returns the place that the change about its end has to name.
 #[must_use]
-pub fn done_with(at: Whereabouts) -> Whereabouts {
+pub fn done_with(at: Location) -> Location {
     match at {
-        Whereabouts::With(ticket) => Store::release(&ticket),
+        Location::With(ticket) => Store::release(&ticket),
         other => other,
     }
 }
 
 /// Releases a message whose queue is dropped, so that the store need not write it.
-pub fn release(at: &Whereabouts) {
-    if let Whereabouts::With(ticket) = at {
+pub fn release(at: &Location) {
+    if let Location::With(ticket) = at {
         // No change names the message.
         let _ = Store::release(ticket);
     }
@@ -122,7 +122,7 @@ pub fn span(clock: &Clock, run: &Run, overhead_bytes: u32) -> Span {
         reference: run.sequence,
         len: run.len,
         cost: run.content_len.saturating_add(u32::from(run.count) * overhead_bytes),
-        expires_at_ms: clock.from_steady(run.outline.expires_steady_ms.map(SteadyTime::from_ms)),
+        expires_at_ms: clock.from_steady(run.meta.expires_steady_ms.map(SteadyTime::from_ms)),
         tolerance: Tolerance { references: run.slack, expiry_ms: run.expiry_slack_ms },
     };
     Span { all, count: run.count }
@@ -130,7 +130,7 @@ pub fn span(clock: &Clock, run: &Run, overhead_bytes: u32) -> Span {
 
 /// Durable store of a node, with the node's clock and its queue of retained messages.
 #[derive(Debug)]
-pub struct Journal {
+pub struct NodeStorage {
     store: Store,
     /// Disk of the store, which also has the files of logs.
     pub(crate) disk: Arc<dyn Disk>,
@@ -148,7 +148,7 @@ pub struct Journal {
     pub retained: OwnQueue,
 }
 
-impl Journal {
+impl NodeStorage {
     /// Opens the store, as [`Store::open`] does.
     ///
     /// # Errors
@@ -157,27 +157,27 @@ impl Journal {
         disk: Arc<dyn Disk>,
         options: Options,
         clock: &Clock,
-        outliner: Outliner,
-        visit: &mut dyn FnMut(&StoreState, Shown<'_>),
+        meta_reader: MetaReader,
+        visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
     ) -> Result<(Self, StoreState, Report), OpenError> {
         // The store's state lists only positions of messages that are gone; positions in use are collected here.
         let mut retained_below = 0;
         let mut has_time = false;
         let mut restored_below = 0;
         let borrowed = Arc::new(primer_storage::history::BorrowedDisk(Arc::downgrade(&disk)));
-        let (store, state, report) = crate::system::open_store(disk, options, outliner, &mut |state, shown| {
+        let (store, state, report) = crate::system::open_store(disk, options, meta_reader, &mut |state, scan_item| {
             if !std::mem::replace(&mut has_time, true) {
                 stamp_of(state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
             }
-            let run = match shown {
-                Shown::Message(stored) => Run::of(&stored, Outline::default()),
-                Shown::Run(run) => run,
+            let run = match scan_item {
+                ScanItem::Message(stored) => Run::of(&stored, MessageMeta::default()),
+                ScanItem::Run(run) => run,
             };
             if state.queue(run.queue).is_some_and(|queue| &*queue.name == RETAINED) {
                 retained_below = run.position.saturating_add(run.count.into()).max(retained_below);
             }
             restored_below = restored_below.max(run.sequence + u64::from(run.count) + u64::from(run.slack));
-            visit(state, shown);
+            visit(state, scan_item);
         })?;
         let mut draft = Draft::default();
         let known = state.queues().find(|(_, queue)| &*queue.name == RETAINED);
@@ -296,10 +296,10 @@ impl Journal {
         if budget.lacks_disk_to_keep(taken, room) { Err(Refused::DiskFull) } else { Ok(()) }
     }
 
-    /// Returns the time until the store is at its high watermark; see [`Figures::full_in`].
+    /// Returns the time until the store is at its high watermark; see [`StoreStats::full_in`].
     #[must_use]
     pub fn full_in_ms(&self) -> Option<u64> {
-        self.store.figures().full_in.map(millis)
+        self.store.stats().full_in.map(millis)
     }
 
     /// Returns true if the store has used more than `percent` of its disk limit.
@@ -371,7 +371,7 @@ const fn refused(refusal: Refusal) -> Refused {
     }
 }
 
-impl Durable for Journal {
+impl Durable for NodeStorage {
     type CommitId = CommitId;
 
     fn outcome(&self, commit: CommitId) -> Option<Result<(), Refused>> {

@@ -135,8 +135,8 @@ impl PutReceipt {
     /// # Cancel safety
     /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn durable(self) -> Result<(), DiskError> {
-        match (self.commit, self.services.journal()) {
-            (Some(commit), Some(journal)) => journal.store().durable(commit).await,
+        match (self.commit, self.services.storage()) {
+            (Some(commit), Some(storage)) => storage.store().durable(commit).await,
             _ => Ok(()),
         }
     }
@@ -192,11 +192,11 @@ impl Tables {
         if let Some(known) = tables.get(name) {
             return Arc::clone(known);
         }
-        let id = self.services.journal().map(|journal| {
-            let queue = journal.store().new_queue();
+        let id = self.services.storage().map(|storage| {
+            let queue = storage.store().new_queue();
             let mut draft = Draft::default();
             draft.change(Change::Define { queue, name: table_name(name) });
-            journal.store().note(draft);
+            storage.store().note(draft);
             queue
         });
         let made = Arc::new(Shared { name: name.into(), id, content: Mutex::default() });
@@ -316,7 +316,7 @@ impl Table {
         // The present value, because another change may have come in between.
         let present = content.entries.get(key).map(|value| &**value);
         self.change(key, present).into_iter().for_each(|change| draft.change(change));
-        let commit = self.services.journal().map(|journal| journal.store().submit(draft));
+        let commit = self.services.storage().map(|storage| storage.store().submit(draft));
         Ok(PutReceipt { services: self.services.clone(), commit })
     }
 }
@@ -431,9 +431,9 @@ impl Table {
         let mut content = self.shared.content.lock();
         let mut draft = Draft::default();
         self.follow_row(cluster, &mut content, key, &mut draft);
-        if let Some(journal) = self.services.journal().filter(|_| !draft.is_empty()) {
+        if let Some(storage) = self.services.storage().filter(|_| !draft.is_empty()) {
             draft.sync_soon();
-            journal.store().note(draft);
+            storage.store().note(draft);
         }
     }
 

@@ -6,7 +6,7 @@ use primer::{
     Definition, Node,
     internal::{
         frontend::{KeyedTable, Saving},
-        journal::{BUDGET_BYTES_MIN, Options, Sync},
+        storage::{BUDGET_BYTES_MIN, Options, Sync},
     },
 };
 use tokio::time::{sleep, timeout};
@@ -43,7 +43,7 @@ impl Process {
         loop {
             let mut step = self.node.transaction();
             let mut saving = Saving::default();
-            let is_all = saving.add(&self.table, [], &mut step.along().draft);
+            let is_all = saving.add(&self.table, [], &mut step.joint().draft);
             if step.commit().await.is_err() {
                 return false;
             }
@@ -194,7 +194,7 @@ async fn an_abandoned_saving_leaves_no_record_that_outlives_a_deletion() {
         }
         let mut step = process.node.transaction();
         let mut saving = Saving::default();
-        assert!(saving.add(&process.table, [], &mut step.along().draft));
+        assert!(saving.add(&process.table, [], &mut step.joint().draft));
         drop(saving);
         if is_submitted {
             step.commit().await.unwrap();
@@ -220,7 +220,7 @@ async fn rows_that_come_and_go_between_two_saves_leave_nothing_in_memory() {
 async fn many_rewrites_do_not_grow_the_files() {
     let process = Process::on(SimDisk::new()).await;
     let mut random = Random(seed(2));
-    let store = process.node.backend().journal().unwrap().store();
+    let store = process.node.backend().storage().unwrap().store();
     for round in 0..2 * BUDGET_BYTES_MIN / 360_000 {
         process.set(&format!("fixed {round}"), "stays");
         for key in (0..100).filter(|_| random.below(10) > 0) {
@@ -228,7 +228,7 @@ async fn many_rewrites_do_not_grow_the_files() {
         }
         assert!(process.save().await, "round {round}");
     }
-    assert!(store.figures().file_bytes <= BUDGET_BYTES_MIN);
+    assert!(store.stats().file_bytes <= BUDGET_BYTES_MIN);
     assert!(store.taken_of_room().0 < 600_000, "only the last record of each row is live");
     assert!(process.stored().await == process.rows());
 }

@@ -39,11 +39,11 @@ use crate::{
     },
     files::{
         mirror::Need,
-        run::Outliner,
+        run::MetaReader,
         segment::{Segment, SegmentError},
     },
     limits::{
-        CLEAN_STEPS, COMPANION_INTERVAL, FORECAST_INTERVAL, IDLE_COMMIT, RETRY_PAUSE, SEGMENTS_RESERVED, WALK_BYTES,
+        CLEAN_STEPS, FORECAST_INTERVAL, IDLE_COMMIT, PIGGYBACK_INTERVAL, RETRY_PAUSE, SEGMENTS_RESERVED, WALK_BYTES,
     },
     recover::Recovered,
     stats::{Cause, Stats, forecast::Forecast, wear::WearMeter},
@@ -74,7 +74,7 @@ pub struct Writer {
     commit_delay: CommitDelay,
     /// End of the present commit delay.
     delayed_until: Option<Instant>,
-    /// Time at which the companion change was last written.
+    /// Time at which the piggyback change was last written.
     accompanied_at: Option<Instant>,
     last_commit: Duration,
     /// Messages that were pending or just acknowledged when the last group had been written.
@@ -82,11 +82,11 @@ pub struct Writer {
 }
 
 /// Work of another thread that needs the writer between two commits.
-pub(crate) struct Errand(pub(crate) Box<dyn FnOnce(&mut Stream) + Send>);
+pub(crate) struct Job(pub(crate) Box<dyn FnOnce(&mut Stream) + Send>);
 
-impl std::fmt::Debug for Errand {
+impl std::fmt::Debug for Job {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Errand")
+        f.write_str("Job")
     }
 }
 
@@ -95,7 +95,7 @@ enum Work {
     Commit(Group),
     /// Sync the unawaited commits.
     Sync,
-    Errands(Vec<Errand>),
+    Jobs(Vec<Job>),
     Idle,
     Clean,
     Mirror,
@@ -126,7 +126,12 @@ impl std::fmt::Debug for Writer {
 impl Writer {
     /// # Panics
     /// Panics if `recovered` has no segment. Recovery always returns one.
-    pub(crate) fn new(shared: Arc<Shared>, recovered: Recovered, outliner: Option<Outliner>, now: Instant) -> Self {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        recovered: Recovered,
+        meta_reader: Option<MetaReader>,
+        now: Instant,
+    ) -> Self {
         let budget_bytes = shared.options.load().daily_write_budget_bytes;
         let stream = Stream::new(shared, recovered, now);
         let wear_meter = WearMeter::new(budget_bytes, stream.shared.stats.written_bytes(), now);
@@ -135,7 +140,7 @@ impl Writer {
             cleaner: Cleaner::default(),
             evictor: Evictor::default(),
             repairer: Repairer::default(),
-            scrubber: Scrubber::new(outliner, now),
+            scrubber: Scrubber::new(meta_reader, now),
             is_busy: false,
             committed_at: now,
             is_timing: false,
@@ -176,7 +181,7 @@ impl Writer {
         match work {
             Work::Commit(group) => self.group(group),
             Work::Sync => self.sync_unawaited(),
-            Work::Errands(errands) => errands.into_iter().for_each(|Errand(run)| run(&mut self.stream)),
+            Work::Jobs(jobs) => jobs.into_iter().for_each(|Job(run)| run(&mut self.stream)),
             Work::Idle => self.use_quiet(),
             Work::Clean => self.clean(),
             Work::Mirror => self.stream.write_mirror(),
@@ -204,8 +209,8 @@ impl Writer {
         let mut pending = shared.pending.lock();
         // Registered first: a segment that breaks after the look below must wake the writer.
         pending.waker = Some(waker.clone());
-        if std::mem::take(&mut pending.has_errands) {
-            return Work::Errands(std::mem::take(&mut *shared.errands.lock()));
+        if std::mem::take(&mut pending.has_jobs) {
+            return Work::Jobs(std::mem::take(&mut *shared.jobs.lock()));
         }
         if let Some(until) = self.stream.pause_for_images() {
             return Work::Wait(Some(until));
@@ -332,7 +337,7 @@ impl Writer {
             drafts.iter_mut().for_each(|draft| self.deferred.add(draft));
         }
         if is_wanted || self.deferred.is_full() {
-            drafts.extend(self.companion(&drafts));
+            drafts.extend(self.piggyback(&drafts));
             drafts.insert(0, self.deferred.take());
         }
         let mut prepared = Prepared::new(drafts, self.stream.next_sequence, self.stream.seal, &mut self.stream.state);
@@ -371,16 +376,16 @@ impl Writer {
         }
     }
 
-    /// Returns the companion change if one is due and the drafts contain anything to write.
-    fn companion(&mut self, drafts: &[Draft]) -> Option<Draft> {
-        let companion = self.stream.shared.companion.get()?;
-        let is_time = self.accompanied_at.is_none_or(|at| self.stream.now >= at + COMPANION_INTERVAL);
+    /// Returns the piggyback change if one is due and the drafts contain anything to write.
+    fn piggyback(&mut self, drafts: &[Draft]) -> Option<Draft> {
+        let piggyback = self.stream.shared.piggyback.get()?;
+        let is_time = self.accompanied_at.is_none_or(|at| self.stream.now >= at + PIGGYBACK_INTERVAL);
         if !is_time || !drafts.iter().any(Draft::is_wanted) {
             return None;
         }
         self.accompanied_at = Some(self.stream.now);
         let mut draft = Draft::default();
-        draft.change((companion.0)());
+        draft.change((piggyback.0)());
         Some(draft)
     }
 
@@ -453,7 +458,7 @@ impl Writer {
         }
     }
 
-    /// Updates the figures of the disk space, and the forecast of the time until the high watermark.
+    /// Updates the statistics of the disk space, and the forecast of the time until the high watermark.
     fn update_stats(&mut self) {
         let stream = &self.stream;
         let live = stream.ledger.total();

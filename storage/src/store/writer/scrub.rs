@@ -12,7 +12,7 @@ use super::{cleaning::Cleaner, stream::Stream};
 use crate::{
     disk,
     files::{
-        run::Outliner,
+        run::MetaReader,
         segment::{Part, Segment, SegmentError},
         summary::{self, Summarizer},
     },
@@ -24,15 +24,15 @@ use crate::{
 /// Part of the writer that walks through segments.
 pub(super) struct Scrubber {
     scrub: Scrub,
-    outliner: Option<Outliner>,
+    meta_reader: Option<MetaReader>,
     /// Walk through a segment that has no summary yet.
     summarizing: Option<Walk>,
 }
 
 impl Scrubber {
-    /// Without an `outliner`, no summaries are made.
-    pub(super) fn new(outliner: Option<Outliner>, now: Instant) -> Self {
-        Self { scrub: Scrub::new(now), outliner, summarizing: None }
+    /// Without a `meta_reader`, no summaries are made.
+    pub(super) fn new(meta_reader: Option<MetaReader>, now: Instant) -> Self {
+        Self { scrub: Scrub::new(now), meta_reader, summarizing: None }
     }
 
     /// Returns the time of the scrub's next step.
@@ -46,7 +46,7 @@ impl Scrubber {
 
     /// Begins a walk through the oldest segment that lacks a summary. A sparse segment is about to be cleaned instead.
     pub(super) fn choose_summary(&mut self, stream: &Stream, cleaner: &Cleaner) {
-        if self.outliner.is_none() || self.summarizing.is_some() {
+        if self.meta_reader.is_none() || self.summarizing.is_some() {
             return;
         }
         let lacks_summary = |segment: &&Arc<Segment>| {
@@ -93,7 +93,7 @@ impl Scrubber {
 
     fn begin_walk(&self, stream: &Stream, segment: &Segment) -> Walk {
         let number = segment.about.number;
-        Walk::new(number, (number != stream.active_number).then(|| Summarizer::new(segment, self.outliner)))
+        Walk::new(number, (number != stream.active_number).then(|| Summarizer::new(segment, self.meta_reader)))
     }
 }
 

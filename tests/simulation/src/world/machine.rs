@@ -171,7 +171,7 @@ impl Process {
 
     /// Returns true if the store takes messages.
     pub(crate) fn is_store_well(&self) -> bool {
-        self.node.backend().journal().unwrap().store().admits().is_ok()
+        self.node.backend().storage().unwrap().store().admits().is_ok()
     }
 
     fn block_on(&self, future: impl Future<Output = ()>) {

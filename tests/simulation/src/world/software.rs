@@ -6,13 +6,13 @@ use primer::{
     Definition, LogDefinition,
     internal::{
         cluster::{self, Transport},
-        journal::Disk,
+        storage::Disk,
     },
 };
 use primer_bridge::{Bridges, Dialer};
 use primer_broker::{
     Broker, DataOptions, Options, StartError,
-    access::{Anonymous, Attempt, Authenticator, Credentials, Guard, Open, ReasonCode, Standing},
+    access::{Anonymous, Attempt, Authenticator, Credentials, Guard, Open, ReasonCode, Verification},
     bridging::Bridging,
     cluster::{ClusterOptions, Secret},
     options::Ports,
@@ -62,8 +62,8 @@ pub(crate) struct Access {
 struct ByName;
 
 impl Authenticator for ByName {
-    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Standing, ReasonCode> {
-        Ok(if attempt.username.is_some() { Standing::Proven } else { Standing::Claimed })
+    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Verification, ReasonCode> {
+        Ok(if attempt.username.is_some() { Verification::Proven } else { Verification::Claimed })
     }
 
     fn is_slow(&self) -> bool {

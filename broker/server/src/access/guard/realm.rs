@@ -19,7 +19,7 @@ use primer_access::{
 use primer_mqtt::{ReasonCode, auth::scram::Credentials};
 
 use super::{AccessError, AccessFiles, AccessOptions};
-use crate::access::{Action, Attempt, Authority, Identity, Ruling, Scope};
+use crate::access::{Action, Attempt, AuthDecision, Authority, Identity, Scope};
 
 /// Fingerprints of files, by a name for the operator. `None` stands for a file that is not configured.
 pub(crate) type Fingerprints = BTreeMap<String, Option<String>>;
@@ -209,18 +209,18 @@ impl Realm {
         }
     }
 
-    pub(super) async fn ask_authorities(&self, node: &Node, attempt: &Attempt<'_>) -> Ruling {
+    pub(super) async fn ask_authorities(&self, node: &Node, attempt: &Attempt<'_>) -> AuthDecision {
         let mut pending = None;
         for authority in &self.authorities {
             match authority.ask(node, attempt).await {
-                Ruling::NotMine(denial) => pending = pending.or(denial),
-                Ruling::Yes { user: Some(user), .. } if self.knows(&user) => {
-                    return Ruling::No((ReasonCode::NOT_AUTHORIZED, "the user has to log in with a password"));
+                AuthDecision::NotMine(denial) => pending = pending.or(denial),
+                AuthDecision::Yes { user: Some(user), .. } if self.knows(&user) => {
+                    return AuthDecision::No((ReasonCode::NOT_AUTHORIZED, "the user has to log in with a password"));
                 }
-                ruling => return ruling,
+                decision => return decision,
             }
         }
-        Ruling::NotMine(pending)
+        AuthDecision::NotMine(pending)
     }
 
     pub(super) fn may_write(&self, identity: &Identity, topic: &str, qos: u8, retain: bool) -> Option<bool> {

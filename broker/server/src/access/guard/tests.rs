@@ -34,7 +34,7 @@ fn attempt<'a>(username: Option<&'a str>, password: Option<&'a str>) -> Attempt<
 
 fn identity(username: Option<&str>, peer: &str) -> Identity {
     let peer: SocketAddr = peer.parse().unwrap();
-    let standing = Standing::Proven;
+    let verification = Verification::Proven;
     let is_local = crate::access::is_loopback(peer);
     let client_id = "c".into();
     let username = username.map(Into::into);
@@ -45,7 +45,7 @@ fn identity(username: Option<&str>, peer: &str) -> Identity {
         client_id,
         username,
         peer,
-        standing,
+        verification,
         is_local,
         is_certified,
         allow_anonymous,
@@ -59,8 +59,8 @@ fn may_publish(guard: &Guard, identity: &Identity, topic: &str) -> bool {
     guard.may_publish(identity, topic, QoS::AtLeastOnce, false)
 }
 
-const BAD: Result<Standing, ReasonCode> = Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD);
-const NOT: Result<Standing, ReasonCode> = Err(ReasonCode::NOT_AUTHORIZED);
+const BAD: Result<Verification, ReasonCode> = Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD);
+const NOT: Result<Verification, ReasonCode> = Err(ReasonCode::NOT_AUTHORIZED);
 
 #[test]
 fn users_of_the_file_and_of_the_list_are_let_in() {
@@ -74,9 +74,9 @@ fn users_of_the_file_and_of_the_list_are_let_in() {
     })
     .unwrap();
     let enter = |name, password| guard.authenticate(&attempt(Some(name), Some(password)));
-    assert_eq!(enter("alice", "secret"), Ok(Standing::Proven));
-    assert_eq!(enter("bob", "bobs"), Ok(Standing::Proven));
-    assert_eq!(enter("both", "list"), Ok(Standing::Proven));
+    assert_eq!(enter("alice", "secret"), Ok(Verification::Proven));
+    assert_eq!(enter("bob", "bobs"), Ok(Verification::Proven));
+    assert_eq!(enter("both", "list"), Ok(Verification::Proven));
     for (name, password) in
         [("alice", "bobs"), ("bob", "secret"), ("both", "file"), ("carol", "secret"), ("", "secret"), ("alice", "")]
     {
@@ -111,7 +111,7 @@ fn who_has_no_name_is_let_in_where_that_is_allowed_and_the_listener_decides() {
 #[test]
 fn a_name_that_nobody_can_check_is_worth_as_much_as_none() {
     let guard = |allow_anonymous| Guard::load(AccessOptions { allow_anonymous, ..AccessOptions::default() }).unwrap();
-    assert_eq!(guard(true).authenticate(&attempt(Some("alice"), Some("x"))), Ok(Standing::Claimed));
+    assert_eq!(guard(true).authenticate(&attempt(Some("alice"), Some("x"))), Ok(Verification::Claimed));
     assert_eq!(guard(false).authenticate(&attempt(Some("alice"), Some("x"))), NOT);
     assert!(!guard(true).is_slow() && !guard(true).offers_scram());
     // A client that only claims a user name does not get the permissions of that user.
@@ -129,7 +129,7 @@ fn a_name_that_nobody_can_check_is_worth_as_much_as_none() {
         (guard.may_read(identity, "a"), writes, guard.may_read(identity, "c/alice"))
     };
     assert_eq!(rights(&alice), (false, true, true));
-    assert_eq!(rights(&Identity { standing: Standing::Claimed, ..alice }), (true, false, false));
+    assert_eq!(rights(&Identity { verification: Verification::Claimed, ..alice }), (true, false, false));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_certificate_stands_for_a_password_and_not_for_a_name() {
     })
     .unwrap();
     let certified = |username| Attempt { is_certified: true, ..attempt(username, None) };
-    assert_eq!(guard.authenticate(&certified(Some("device-7"))), Ok(Standing::Proven));
+    assert_eq!(guard.authenticate(&certified(Some("device-7"))), Ok(Verification::Proven));
     assert_eq!(guard.authenticate(&certified(None)), NOT);
 }
 
@@ -259,7 +259,7 @@ fn guests_may_stay_while_guests_are_let_in() {
     let guard = Guard::load(AccessOptions { allow_anonymous: true, ..AccessOptions::default() }).unwrap();
     let guest = |name, allow_anonymous| {
         let identity = identity(name, AWAY);
-        guard.may_stay(&Identity { standing: Standing::Claimed, allow_anonymous, ..identity })
+        guard.may_stay(&Identity { verification: Verification::Claimed, allow_anonymous, ..identity })
     };
     assert!(guest(None, None) && guest(Some("alice"), None));
     guard.reload_with(AccessOptions::default()).unwrap();
@@ -340,11 +340,11 @@ fn an_operator_is_let_in_and_may_do_everything() {
     .unwrap();
     let nobody = attempt(None, None);
     assert_eq!(guard.authenticate(&nobody), NOT);
-    assert_eq!(guard.authenticate(&Attempt { is_operator: true, ..nobody }), Ok(Standing::Claimed));
+    assert_eq!(guard.authenticate(&Attempt { is_operator: true, ..nobody }), Ok(Verification::Claimed));
     let as_alice = Attempt { is_operator: true, ..attempt(Some("alice"), Some("wrong")) };
     assert_eq!(guard.authenticate(&as_alice), BAD);
     let local = identity(None, HERE);
-    let operator = Identity { is_operator: true, standing: Standing::Claimed, ..local.clone() };
+    let operator = Identity { is_operator: true, verification: Verification::Claimed, ..local.clone() };
     assert!(guard.may_stay(&operator));
     for topic in ["$CONTROL/queue/v1", "$queue/jobs", "a/b"] {
         assert!(may_publish(&guard, &operator, topic) && !may_publish(&guard, &local, topic), "{topic}");

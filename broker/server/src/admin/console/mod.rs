@@ -16,7 +16,7 @@ use primer::{
     internal::{
         cluster::{Cluster, NodeId},
         frontend::{CommandError, Lease, RetainedMessage, SubscriberKey, WorkerAnswer},
-        journal::Want,
+        storage::Want,
     },
 };
 use primer_core::{
@@ -39,7 +39,7 @@ pub use self::{
     publish::{Outgoing, PublishError},
     retained::Branch,
     sessions::{SessionError, SessionInfo, SessionMessage, SubscriptionInfo},
-    web_listener::WebEntrance,
+    web_listener::WebListener,
 };
 use super::inspect::{alarms, inspector::Inspector};
 pub use crate::http_leases::PullError;
@@ -469,9 +469,9 @@ impl Console {
         limit: usize,
     ) -> Option<(Vec<SessionMessage>, Option<u64>)> {
         let (mut page, wants, next) = peek(&self.hub.registry.get(client)?.lock(), is_sent, from, limit);
-        if let Some(journal) = self.hub.plane.journal().filter(|_| !wants.is_empty()) {
+        if let Some(storage) = self.hub.plane.storage().filter(|_| !wants.is_empty()) {
             let (sender, receiver) = oneshot::channel();
-            journal.store().load(wants.clone(), move |loaded| drop(sender.send(loaded)));
+            storage.store().load(wants.clone(), move |loaded| drop(sender.send(loaded)));
             page.extend(wants.iter().zip(receiver.await.unwrap_or_default()).filter_map(|(want, loaded)| {
                 let one = loaded.message?;
                 Some(SessionMessage {
@@ -609,7 +609,7 @@ impl Console {
             Some("names no topics and no queue")
         } else if state.rights.reader().is_some_and(|reader| reading(reader) == Reading::None) {
             Some("is denied to the client by the ACL")
-        } else if state.durable.is_some() && hub.plane.journal().is_some_and(|one| one.takes_writes().is_err()) {
+        } else if state.durable.is_some() && hub.plane.storage().is_some_and(|one| one.takes_writes().is_err()) {
             Some("cannot be stored: the disk takes no writes")
         } else if address.and(state.consuming.as_ref()).is_some_and(|all| all.len() >= QUEUES_CONSUMED_MAX) {
             Some("names one queue too many for a session")
@@ -675,12 +675,12 @@ fn outcome(
     let copies = batch.take_unconfirmed().map(|(acks, _)| acks);
     batch.finish(&hub);
     async move {
-        if let Some(((commit, waiting), journal)) = stored.zip(hub.plane.journal()) {
+        if let Some(((commit, waiting), storage)) = stored.zip(hub.plane.storage()) {
             for ack in waiting {
-                if !journal.store().ended(commit).await {
-                    hub.uncommitted.take_back_remembered(journal);
+                if !storage.store().ended(commit).await {
+                    hub.uncommitted.take_back_remembered(storage);
                 }
-                acks.answer(ack, Accepted::by(journal, commit).unwrap_or(Err(Refused::DiskFailed)));
+                acks.answer(ack, Accepted::by(storage, commit).unwrap_or(Err(Refused::DiskFailed)));
             }
         }
         for (confirmation, ack) in copies.into_iter().flatten() {
@@ -715,7 +715,7 @@ fn peek(state: &SessionState, is_sent: bool, from: u64, limit: usize) -> (Vec<Se
             }
         };
         let stored = state.active.stub_at(Position(position)).zip(state.durable.as_ref());
-        wants.extend(stored.map(|(stub, durable)| primer::internal::journal::want(durable.queue, &stub)));
+        wants.extend(stored.map(|(stub, durable)| primer::internal::storage::want(durable.queue, &stub)));
         bytes += cost as usize;
         if page.len() + wants.len() >= limit || bytes >= PAGE_BYTES_MAX {
             break;

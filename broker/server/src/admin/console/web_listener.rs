@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{Actor, CLIENT_ID, Console};
 use crate::{
-    access::{Attempt, Credential, Identity, QoS, Standing},
+    access::{Attempt, Credential, Identity, QoS, Verification},
     accounts,
     auth::login_throttle::LoginAttempt,
     bans,
@@ -30,13 +30,13 @@ const NO_CLIENT: &str = "";
 
 /// Listener of a web server.
 #[derive(Debug)]
-pub struct WebEntrance {
+pub struct WebListener {
     acceptor: Arc<Acceptor>,
     listener: Arc<Listener>,
     address: SocketAddr,
 }
 
-impl WebEntrance {
+impl WebListener {
     /// Reads the files for TLS.
     ///
     /// # Errors
@@ -96,7 +96,7 @@ impl WebEntrance {
                 allow_anonymous: Some(false),
                 is_operator: false,
             };
-            authenticator.authenticate(&attempt) == Ok(Standing::Proven)
+            authenticator.authenticate(&attempt) == Ok(Verification::Proven)
         };
         let turn = self.turn(actor, password).await;
         let permit = turn.core().await;

@@ -9,11 +9,11 @@ use primer::{
     info::QueueInfo,
     internal::{
         cluster::{Cluster, Peer},
-        frontend::{Call, name::DEAD},
+        frontend::{CommandContext, name::DEAD},
     },
     log::{LogInfo, ReplicaInfo},
 };
-use primer_core::{queue::name::OF_RULES, readable::span};
+use primer_core::{humanize::span, queue::name::OF_RULES};
 use serde_json::Map;
 
 use super::overview::queue_row;
@@ -186,10 +186,10 @@ fn of_log(log: &LogInfo) -> Vec<Finding> {
 }
 
 fn of_disk(plane: &Plane) -> Option<Finding> {
-    let journal = plane.journal().filter(|journal| journal.admits().is_ok())?;
-    let (severity, text) = match journal.admits_kept(&plane.budget) {
+    let storage = plane.storage().filter(|storage| storage.admits().is_ok())?;
+    let (severity, text) = match storage.admits_kept(&plane.budget) {
         Err(_) => (Fault, "queues and retained messages have their whole share of the disk, and refuse more"),
-        Ok(()) if journal.is_above(90) => (Warning, "messages take over 90 % of their room on the disk"),
+        Ok(()) if storage.is_above(90) => (Warning, "messages take over 90 % of their room on the disk"),
         Ok(()) => return None,
     };
     Some(Finding::new(severity, "disk", text, "empty the longest queues and sessions, or raise --disk-limit"))
@@ -218,7 +218,7 @@ async fn of_rules(plane: &Plane) -> Option<Vec<Finding>> {
         .node
         .backend()
         .commands("rules")?
-        .carry_out("listResting", Map::new(), Call { caller: None, room: 0 })
+        .carry_out("listResting", Map::new(), CommandContext { caller: None, room: 0 })
         .await
         .ok()?;
     let alarm = |id| {
@@ -237,7 +237,7 @@ async fn of_component(plane: &Plane, name: &str) -> Option<Vec<Finding>> {
         .node
         .backend()
         .commands(name)?
-        .carry_out("listAlarms", Map::new(), Call { caller: None, room: 0 })
+        .carry_out("listAlarms", Map::new(), CommandContext { caller: None, room: 0 })
         .await
         .ok()?;
     serde_json::from_value(alarms).ok()

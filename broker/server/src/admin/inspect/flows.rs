@@ -147,12 +147,12 @@ fn way_of(plane: &Plane, outlets: &Outlets, whole: &str, qos: QoS, retain: bool)
         rules: node.backend().ingress_of(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
         queues: queues.iter().map(|queue| queue.name().to_owned()).collect(),
         subscribers: BTreeSet::new(),
-        is_stored: node.backend().journal().is_some() && (retain || topic != whole)
+        is_stored: node.backend().storage().is_some() && (retain || topic != whole)
             || queues.iter().any(|queue| queue.info().is_kept),
     };
     for appender in node.backend().appenders_of(topic).unwrap_or_default() {
         way.subscribers.insert(format!("$log/{}", appender.log()));
-        way.is_stored |= node.backend().journal().is_some();
+        way.is_stored |= node.backend().storage().is_some();
     }
     plane.routes.read().matching(topic, |found| {
         way.subscribers.extend(found.groups().take(NAMES_MAX).map(|(name, _)| format!("$share/{}", cut(name))));

@@ -7,11 +7,11 @@ use std::{
 };
 
 use primer::{
-    Keeping,
+    Durability,
     info::{GroupInfo, QueueInfo},
     internal::{
         frontend::{SubscriberKey, unix_ms_of},
-        journal::Figures,
+        storage::StoreStats,
     },
 };
 use primer_core::{
@@ -64,7 +64,7 @@ struct Walk {
     sessions: HashMap<SubscriberKey, Traffic<u32>, foldhash::fast::RandomState>,
     /// Two earlier states of the queues, older first.
     queues: [Arc<Baseline>; 2],
-    store: Option<Figures>,
+    store: Option<StoreStats>,
     overview: Arc<Overview>,
 }
 
@@ -113,7 +113,7 @@ impl Walk {
         let seconds = (at_ms - before.at_ms).max(1) as f64 / 1_000.0;
         let publishes = [hub.stats.counters.publishes_received.get(), hub.stats.counters.publishes_sent.get()];
         let mut walk =
-            Self { at_ms, publishes, store: hub.plane.journal().map(|one| one.store().figures()), ..Self::default() };
+            Self { at_ms, publishes, store: hub.plane.storage().map(|one| one.store().stats()), ..Self::default() };
         let [in_rate, out_rate] = [0, 1].map(|way| (publishes[way] - before.publishes[way]) as f64 / seconds);
         let store = walk
             .store
@@ -150,7 +150,7 @@ impl Walk {
                 let (then, ago_ms) = known.unwrap_or((&info, 1));
                 let [clients, mut at_limit] =
                     consumers.remove(&*info.name).unwrap_or_default().map(|names| flows::joined(&names));
-                if info.is_paused || info.groups.iter().all(|group| group.figures.ready() == 0) {
+                if info.is_paused || info.groups.iter().all(|group| group.stats.ready() == 0) {
                     at_limit.clear();
                 }
                 let row = queue_row(&hub.plane, &info, then, ago_ms as f64 / 1_000.0);
@@ -239,8 +239,9 @@ pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seco
     let of_messages = now.definition.messages_limit().map(|max| (now.messages as u64, before.messages as u64, max));
     let of_bytes = now.definition.bytes_limit().map(|max| (now.bytes, before.bytes, max));
     let limits: Vec<_> = of_messages.into_iter().chain(of_bytes).collect();
-    let fills_disk = now.bytes > before.bytes && now.messages >= BACKLOG_MIN && now.definition.sync != Keeping::Memory;
-    let disk_left = plane.journal().filter(|_| fills_disk).and_then(|journal| journal.full_in_ms());
+    let fills_disk =
+        now.bytes > before.bytes && now.messages >= BACKLOG_MIN && now.definition.sync != Durability::Memory;
+    let disk_left = plane.storage().filter(|_| fills_disk).and_then(|storage| storage.full_in_ms());
     let time_left = |(now, before, max): (u64, u64, u64)| {
         (now > before || now >= max).then(|| {
             (max.saturating_sub(now) as f64 * 1_000.0 * seconds / now.saturating_sub(before).max(1) as f64) as u64
@@ -253,7 +254,7 @@ pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seco
     let oldest_ms = now.oldest.map(|at| plane.clock.unix_ms().saturating_sub(unix_ms_of(at)));
     // Delayed messages, and those of a group that is away, are old through no fault of a consumer.
     let owes_most = |group: &GroupInfo| {
-        group.figures.consumers > 0 && 2 * group.figures.pending.saturating_sub(group.figures.waiting) > now.messages
+        group.stats.consumers > 0 && 2 * group.stats.pending.saturating_sub(group.stats.waiting) > now.messages
     };
     let is_lasting = now.messages >= before.messages.max(BACKLOG_MIN) && oldest_ms >= Some(alarms::STALLED_MS);
     // A message whose time is unknown has waited long enough to leave the memory.
@@ -266,8 +267,8 @@ pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seco
         name: now.name.to_string(),
         messages: now.messages as u64,
         oldest_ms,
-        consumers: now.groups.iter().map(|group| group.figures.consumers as u64).sum(),
-        leased: now.groups.iter().map(|group| group.figures.leased as u64).sum(),
+        consumers: now.groups.iter().map(|group| group.stats.consumers as u64).sum(),
+        leased: now.groups.iter().map(|group| group.stats.leased as u64).sum(),
         in_rate: now.counts.pushed.saturating_sub(before.counts.pushed) as f64 / seconds,
         out_rate: now.counts.acked.saturating_sub(before.counts.acked) as f64 / seconds,
         full_in_ms: limits.into_iter().filter_map(time_left).chain(disk_left).chain(is_over.then_some(0)).min(),
@@ -286,15 +287,11 @@ fn unattended_group(queue: &QueueInfo) -> Option<&str> {
     if queue.groups.is_empty() {
         return Some(DEFAULT_GROUP);
     }
-    queue
-        .groups
-        .iter()
-        .find(|group| group.figures.consumers == 0 && group.figures.ready() > 0)
-        .map(|group| &*group.name)
+    queue.groups.iter().find(|group| group.stats.consumers == 0 && group.stats.ready() > 0).map(|group| &*group.name)
 }
 
-fn store_row(settings: &Settings, plane: &Plane, now: &Figures, before: &Figures, seconds: f64) -> StoreRow {
-    let rate = |of: fn(&Figures) -> u64| (of(now) - of(before)) as f64 / seconds;
+fn store_row(settings: &Settings, plane: &Plane, now: &StoreStats, before: &StoreStats, seconds: f64) -> StoreRow {
+    let rate = |of: fn(&StoreStats) -> u64| (of(now) - of(before)) as f64 / seconds;
     StoreRow {
         written_today_bytes: now.written_today_bytes,
         daily_budget_bytes: crate::sys::store::daily_budget(settings),
@@ -304,7 +301,7 @@ fn store_row(settings: &Settings, plane: &Plane, now: &Figures, before: &Figures
         live_bytes: now.live_bytes,
         file_bytes: now.file_bytes,
         limit_bytes: now.budget_bytes,
-        full_in_ms: plane.journal().and_then(|journal| journal.full_in_ms()),
+        full_in_ms: plane.storage().and_then(|storage| storage.full_in_ms()),
     }
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use primer::drops::Reason;
 use primer_core::{
     address::{Address, FilterAddress},
+    humanize::span,
     queue::name::is_for_operators,
-    readable::span,
     topic,
 };
 use primer_mqtt::codec::packet::QoS;
@@ -294,9 +294,9 @@ impl Inquiry<'_> {
             }
             self.add(Fine, "subscription", format!("consumes the queue {name} in the group {}", cut(group)), "")?;
             self.right(denial(&self.hub.settings, &self.hub.access, identity, &whole, Action::Read))?;
-            let figures = info.groups.iter().find(|known| known.name == group).map(|known| known.figures);
-            let ready = figures.map_or(0, |figures| figures.ready());
-            match figures.map(|figures| figures.consumers) {
+            let stats = info.groups.iter().find(|known| known.name == group).map(|known| known.stats);
+            let ready = stats.map_or(0, |stats| stats.ready());
+            match stats.map(|stats| stats.consumers) {
                 _ if info.is_paused => {
                     self.add(Fault, "queue", format!("the queue {name} is paused"), "run `primer queue resume`")?;
                 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use primer::{drops::Reason, internal::journal};
+use primer::{drops::Reason, internal::storage};
 use primer_harness::ScratchDir;
 use primer_mqtt::{
     Version,
@@ -15,7 +15,7 @@ use primer_mqtt::{
 };
 
 use super::{super::*, Client, HERE, PATIENCE};
-use crate::access::{AccessFiles, AccessOptions, Attempt, Guard, Identity, Standing};
+use crate::access::{AccessFiles, AccessOptions, Attempt, Guard, Identity, Verification};
 
 /// A broker with an ACL file for one test.
 struct Fixture {
@@ -35,8 +35,8 @@ impl Authenticator for Trusting {
         true
     }
 
-    fn authenticate(&self, _: &Attempt<'_>) -> Result<Standing, ReasonCode> {
-        Ok(Standing::Proven)
+    fn authenticate(&self, _: &Attempt<'_>) -> Result<Verification, ReasonCode> {
+        Ok(Verification::Proven)
     }
 
     fn is_slow(&self) -> bool {
@@ -68,7 +68,7 @@ impl Fixture {
         };
         let guard = Guard::load(access).unwrap();
         let data = directory.map(|directory| {
-            let store = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, ..journal::Options::default() };
+            let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
             DataOptions { directory: directory.to_owned(), store }
         });
         let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };

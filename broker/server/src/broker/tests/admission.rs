@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use primer_mqtt::auth::scram::Credentials;
 
 use super::*;
-use crate::access::{Attempt, Identity, Standing};
+use crate::access::{Attempt, Identity, Verification};
 
 /// Authenticator that signals each attempt, and accepts the client after a signal of the test. `may_stay` is
 /// independent of that.
@@ -20,10 +20,10 @@ struct Slow {
 }
 
 impl Authenticator for Slow {
-    fn authenticate(&self, _: &Attempt<'_>) -> Result<Standing, ReasonCode> {
+    fn authenticate(&self, _: &Attempt<'_>) -> Result<Verification, ReasonCode> {
         self.asked.send(()).unwrap();
         self.go.lock().recv_timeout(PATIENCE).unwrap();
-        Ok(Standing::Proven)
+        Ok(Verification::Proven)
     }
 
     fn may_stay(&self, _: &Identity) -> bool {

@@ -1,6 +1,6 @@
 //! Durability by topic: publishes wait for nothing, for the group commit, or for a commit of their own.
 
-use primer::internal::journal::{self, Sync};
+use primer::internal::storage::{self, Sync};
 use primer_harness::ScratchDir;
 
 use super::*;
@@ -14,7 +14,7 @@ pub(super) struct Kept {
 impl Kept {
     pub(super) fn start(name: &str, gather: Duration, durability: &[(&str, Sync)]) -> Self {
         let directory = ScratchDir::new(name);
-        let store = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, gather, ..journal::Options::default() };
+        let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, gather, ..storage::Options::default() };
         let options = Options {
             listeners: Vec::new(),
             sys_interval: Duration::ZERO,
@@ -26,13 +26,13 @@ impl Kept {
     }
 
     fn syncs(&self) -> u64 {
-        self.broker.hub.plane.journal().unwrap().store().figures().syncs
+        self.broker.hub.plane.storage().unwrap().store().stats().syncs
     }
 }
 
 impl Drop for Kept {
     fn drop(&mut self) {
-        self.broker.hub.plane.journal().unwrap().store().close();
+        self.broker.hub.plane.storage().unwrap().store().close();
     }
 }
 
@@ -72,7 +72,7 @@ async fn a_topic_that_waits_for_nothing_is_acknowledged_before_the_commit() {
     let mut other = Client::connected(&kept.broker, "other").await;
     keep(&mut other, &["slow/1".to_owned()]).await;
     assert_eq!(other.read().await, "PingResp");
-    kept.broker.hub.plane.journal().unwrap().store().close(); // writes all pending data
+    kept.broker.hub.plane.storage().unwrap().store().close(); // writes all pending data
     assert_eq!(client.read().await, "PubAck 2");
     assert_eq!(other.read().await, "PubAck 1");
 }
@@ -103,7 +103,7 @@ async fn a_queue_keeps_its_word() {
     let mut client = Client::connected(&kept.broker, "writer").await;
     keep(&mut client, &["$queue/jobs".to_owned()]).await;
     assert_eq!(client.read().await, "PingResp");
-    kept.broker.hub.plane.journal().unwrap().store().close();
+    kept.broker.hub.plane.storage().unwrap().store().close();
     assert_eq!(client.read().await, "PubAck 1");
 }
 
@@ -115,7 +115,7 @@ async fn a_delayed_publish_waits_as_its_topic_says() {
     keep(&mut client, &["$delayed/60/fast/1".to_owned(), "$delayed/60/slow/1".to_owned()]).await;
     assert_eq!(client.read().await, "PubAck 1");
     assert_eq!(client.read().await, "PingResp");
-    kept.broker.hub.plane.journal().unwrap().store().close();
+    kept.broker.hub.plane.storage().unwrap().store().close();
     assert_eq!(client.read().await, "PubAck 2");
 }
 
@@ -133,8 +133,8 @@ async fn a_transaction_that_rests_on_a_message_at_qos_0_syncs_that_message() {
     };
     commit(retained("on")).await;
     node.publish(retained("").qos(0)).await.unwrap();
-    let store = node.backend().journal().unwrap().store();
-    let first_clear = store.write(journal::Draft::default());
+    let store = node.backend().storage().unwrap().store();
+    let first_clear = store.write(storage::Draft::default());
     commit(retained("")).await;
     assert!(store.is_synced(first_clear));
 }

@@ -4,7 +4,7 @@ use primer::{
     Message,
     internal::{
         frontend::{Admission, Arriving, Ingress, Product, Undo},
-        journal,
+        storage,
     },
 };
 use primer_core::commit::Refused;
@@ -206,7 +206,7 @@ impl Ingress for Remembers {
 #[tokio::test]
 async fn what_the_disk_refuses_is_taken_back_before_the_publisher_hears_of_it() {
     let directory = ScratchDir::new("ingress");
-    let store = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, ..journal::Options::default() };
+    let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
     let data = Some(DataOptions { directory: directory.path().to_owned(), store });
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
     let remembered = Arc::default();
@@ -219,5 +219,5 @@ async fn what_the_disk_refuses_is_taken_back_before_the_publisher_hears_of_it() 
     let mut rest = Vec::new();
     writer.stream.read_to_end(&mut rest).await.unwrap();
     assert_eq!((rest.len(), remembered.load(std::sync::atomic::Ordering::SeqCst)), (0, 0));
-    broker.hub.plane.journal().unwrap().store().close();
+    broker.hub.plane.storage().unwrap().store().close();
 }

@@ -5,8 +5,8 @@
 use std::{path::Path, time::Instant};
 
 use primer::internal::{
-    frontend::Offering,
-    journal::{self, Change, Destinations, Draft, QueueId, Ticket, Want},
+    frontend::OfferOptions,
+    storage::{self, Change, Destinations, Draft, QueueId, Ticket, Want},
 };
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
@@ -32,7 +32,7 @@ use crate::{
 };
 
 fn start(directory: &Path) -> Broker {
-    let store = journal::Options { budget_bytes: journal::BUDGET_BYTES_MIN, ..journal::Options::default() };
+    let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
     let data = Some(DataOptions { directory: directory.to_owned(), store });
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
     Broker::start(options, Anonymous, Open).unwrap()
@@ -43,7 +43,7 @@ async fn stop(broker: Broker) {
     for task in &broker.tasks {
         task.abort();
     }
-    let store = broker.hub.plane.journal().unwrap().store();
+    let store = broker.hub.plane.storage().unwrap().store();
     store.close();
     drop(broker);
     tokio::task::yield_now().await;
@@ -80,7 +80,7 @@ async fn end(hub: &Hub, mut batch: Batch<'_>, is_refused: bool) {
     }
     let (group, _) = batch.submit(hub).unwrap();
     batch.finish(hub);
-    assert_eq!(hub.plane.journal().unwrap().store().ended(group).await, !is_refused);
+    assert_eq!(hub.plane.storage().unwrap().store().ended(group).await, !is_refused);
 }
 
 fn retained(hub: &Hub) -> Vec<String> {
@@ -178,7 +178,7 @@ async fn a_delayed_message_is_published_again() {
         let mut batch = Batch::begin(hub);
         let publication = Publication::of_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
         let note = Some(schema::delayed_note(QoS::AtLeastOnce, true, None));
-        let how = Offering { delay_ms: Some(0), note, ..Offering::default() };
+        let how = OfferOptions { delay_ms: Some(0), note, ..OfferOptions::default() };
         // The broker's own consumer leaves, so that the test can spoil the first attempt.
         broker.tasks.iter().for_each(JoinHandle::abort);
         tokio::task::yield_now().await;
@@ -188,7 +188,7 @@ async fn a_delayed_message_is_published_again() {
         let queue = hub.plane.node.backend().delayed_queue().unwrap();
         let due = queue.consume(1).unwrap().next_batch(1).await;
         let mut transaction = delayed::publish_turn(hub, due.into_iter());
-        spoil(&mut transaction.along().draft);
+        spoil(&mut transaction.joint().draft);
         drop(transaction.commit().await.unwrap_err());
         failed_commits::look(hub, &mut Batch::begin(hub));
         assert_eq!((retained(hub).len(), hub.delayed()), (0, 1));
@@ -217,7 +217,7 @@ async fn a_delayed_message_with_a_damaged_publisher_is_dropped() {
     let publication = Publication::of_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
     let mut note = schema::delayed_note(QoS::AtLeastOnce, true, None);
     note.extend_from_slice(b"no identity");
-    let how = Offering { delay_ms: Some(0), note: Some(note), ..Offering::default() };
+    let how = OfferOptions { delay_ms: Some(0), note: Some(note), ..OfferOptions::default() };
     assert!(to_queue::enqueue_delayed(hub, &mut batch, &publication, how).is_ok());
     end(hub, batch, false).await;
 
@@ -228,13 +228,13 @@ async fn a_delayed_message_with_a_damaged_publisher_is_dropped() {
 
 /// Creates a stored session without a connection.
 async fn session(hub: &Hub, client_id: &str) -> Arc<SharedSession> {
-    let store = hub.plane.journal().unwrap().store();
+    let store = hub.plane.storage().unwrap().store();
     let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
     let queue = store.new_queue();
     let mut durable = Durable::new(queue, &session);
     durable.change(Change::Define { queue, name: schema::session_name(client_id) });
     durable.put(schema::EXPIRY.into(), u32::MAX.to_le_bytes().into());
-    assert!(store.ended(durable.submit(hub.plane.journal().unwrap())).await);
+    assert!(store.ended(durable.submit(hub.plane.storage().unwrap())).await);
     let mut state = session.lock();
     state.durable = Some(Box::new(durable));
     state.lifetime.establish();
@@ -252,10 +252,10 @@ async fn a_session_ends_and_its_will_is_published_in_one_commit() {
     let hub = &broker.hub;
     let session = session(hub, "client").await;
     session.lock().will.set(Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_of("due") }))));
-    let store = hub.plane.journal().unwrap().store();
-    let before = store.figures().commits;
+    let store = hub.plane.storage().unwrap().store();
+    let before = store.stats().commits;
     assert!(store.ended(end::end_session(hub, &session).unwrap()).await);
-    assert_eq!(store.figures().commits, before + 1);
+    assert_eq!(store.stats().commits, before + 1);
     stop(broker).await;
     let broker = start(&place);
     assert_eq!((retained(&broker.hub), broker.hub.registry.all().len()), (vec!["due".to_owned()], 0));
@@ -268,7 +268,7 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     let place = ScratchDir::new("refused");
     let broker = start(&place);
     let hub = &broker.hub;
-    let store = hub.plane.journal().unwrap().store();
+    let store = hub.plane.storage().unwrap().store();
     let gone = session(hub, "gone").await;
     let member = session(hub, "member").await;
     let share = Arc::new(Share { group: "workers".into(), filter: "jobs".into() });

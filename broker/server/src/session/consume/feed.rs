@@ -21,13 +21,13 @@ use primer_mqtt::{
 
 use super::{
     lease::{self, Lease, LeaseKind},
-    log_feed::{Fed, LogFeed, Selection},
+    log_feed::{LogFeed, NextRecord, Selection},
     presentation::{Origin, Outgoing, Recipient},
 };
 use crate::{
     access::{Decider, Identity},
     schema::SubscriptionRecord,
-    session::{subscription_rights::is_routed, user_budget::Membership},
+    session::{subscription_rights::is_routed, user_budget::TenantAccount},
     stats::denial_log::Denials,
 };
 
@@ -69,7 +69,7 @@ pub(crate) struct Worker<'a> {
     pub(crate) denials: &'a Denials,
     pub(crate) dialect: Dialect,
     pub(crate) is_stopping: bool,
-    pub(crate) membership: &'a Membership,
+    pub(crate) account: &'a TenantAccount,
     /// Identity of the client, if its rights have to be checked.
     pub(crate) restricted: Option<&'a Identity>,
     pub(crate) options: ConsumeOptions,
@@ -253,11 +253,11 @@ impl Feed {
         let Some(log) = &mut self.log else { return Ok(Next::Nothing) };
         match log.next(node, options, may_read, cx)? {
             None => Ok(Next::Nothing),
-            Some(Fed::Withheld(topic)) => {
+            Some(NextRecord::Withheld(topic)) => {
                 self.tell_withheld(worker, &topic);
                 Ok(Next::Withheld)
             }
-            Some(Fed::Read { record, skipped, unacknowledged, position }) => {
+            Some(NextRecord::Read { record, skipped, unacknowledged, position }) => {
                 let origin = Origin::Log(&record, skipped);
                 let outgoing = Outgoing {
                     message: record.message(),
@@ -269,7 +269,7 @@ impl Feed {
                 let lease = Lease { number, kind: LeaseKind::Position(unacknowledged, position) };
                 Ok(Next::Message(self.build(&outgoing, worker, None), lease))
             }
-            Some(Fed::Dispatched { delivery, needs_explicit_ack }) => {
+            Some(NextRecord::Dispatched { delivery, needs_explicit_ack }) => {
                 let is_explicit = match self.is_explicit(worker, needs_explicit_ack) {
                     Ok(is_explicit) => is_explicit,
                     Err(unserved) => {
@@ -347,10 +347,10 @@ fn of_group(number: u64, lease: frontend::Lease, is_explicit: bool) -> Lease {
 fn join(worker: Worker<'_>, name: &str, group: &str) -> Result<Consumer, Unserved> {
     let no_room = |why: &dyn ToString| Unserved(ReasonCode::QUOTA_EXCEEDED, why.to_string());
     let queue = worker.node.queue(name).map_err(|error| no_room(&error))?;
-    if !worker.membership.may_begin(worker.node, worker.budget, &queue) {
+    if !worker.account.may_begin(worker.node, worker.budget, &queue) {
         queue.forget_unless_used();
         return Err(no_room(&"the client has created too many queues"));
     }
-    let group = queue.backend().group_for(group, worker.options.party);
+    let group = queue.backend().group_for(group, worker.options.tenant);
     group.and_then(|group| group.consume_with(worker.options)).map_err(|error| no_room(&error))
 }

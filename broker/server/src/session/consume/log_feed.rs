@@ -42,7 +42,7 @@ pub(crate) struct Selection<'a> {
 
 /// Next record of a subscription.
 #[derive(Debug)]
-pub(crate) enum Fed {
+pub(crate) enum NextRecord {
     /// For a reader.
     Read {
         record: Record,
@@ -135,7 +135,7 @@ impl LogFeed {
         options: ConsumeOptions,
         may_read: impl Fn(&str) -> bool,
         cx: &Context<'_>,
-    ) -> Result<Option<Fed>, LogError> {
+    ) -> Result<Option<NextRecord>, LogError> {
         let cx = &mut Context::from_waker(cx.waker());
         let polled = match &mut self.source {
             None => return Ok(None),
@@ -144,7 +144,7 @@ impl LogFeed {
         };
         let error = match polled {
             Poll::Pending => return Ok(None),
-            Poll::Ready(Ok(fed)) => return Ok(Some(fed)),
+            Poll::Ready(Ok(next)) => return Ok(Some(next)),
             Poll::Ready(Err(error)) => error,
         };
         self.close();
@@ -186,7 +186,11 @@ impl LogFeed {
 }
 
 impl Reading {
-    fn poll(&mut self, may_read: impl Fn(&str) -> bool, cx: &mut Context<'_>) -> Poll<Result<Fed, Option<LogError>>> {
+    fn poll(
+        &mut self,
+        may_read: impl Fn(&str) -> bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<NextRecord, Option<LogError>>> {
         let record = loop {
             match ready!(self.reader.poll_next_record(cx)).ok_or(None)? {
                 Err(LogError::Skipped { wanted, missing, .. }) => self.skipped.get_or_insert((wanted, 0)).1 += missing,
@@ -194,7 +198,7 @@ impl Reading {
             }
         };
         if !may_read(record.topic()) {
-            return Poll::Ready(Ok(Fed::Withheld(record.topic().to_owned())));
+            return Poll::Ready(Ok(NextRecord::Withheld(record.topic().to_owned())));
         }
         let (gap, skipped) = self.skipped.take_if(|_| !record.is_provisional()).unzip();
         let position = gap.unwrap_or(record.offset);
@@ -202,7 +206,12 @@ impl Reading {
         if !record.is_provisional() {
             self.sent = Some(record.offset);
         }
-        Poll::Ready(Ok(Fed::Read { record, skipped, unacknowledged: Arc::clone(&self.unacknowledged), position }))
+        Poll::Ready(Ok(NextRecord::Read {
+            record,
+            skipped,
+            unacknowledged: Arc::clone(&self.unacknowledged),
+            position,
+        }))
     }
 }
 
@@ -210,12 +219,12 @@ fn poll_group(
     consumer: &mut LogConsumer,
     may_read: impl Fn(&str) -> bool,
     cx: &mut Context<'_>,
-) -> Poll<Result<Fed, Option<LogError>>> {
+) -> Poll<Result<NextRecord, Option<LogError>>> {
     let delivery = ready!(consumer.poll_next_delivery(cx)).ok_or_else(|| consumer.error().cloned())?;
     if may_read(delivery.topic()) {
-        return Poll::Ready(Ok(Fed::Dispatched { delivery, needs_explicit_ack: consumer.needs_explicit_ack() }));
+        return Poll::Ready(Ok(NextRecord::Dispatched { delivery, needs_explicit_ack: consumer.needs_explicit_ack() }));
     }
     let topic = delivery.topic().to_owned();
     let _ = delivery.decline(); // the lease may have ended meanwhile
-    Poll::Ready(Ok(Fed::Withheld(topic)))
+    Poll::Ready(Ok(NextRecord::Withheld(topic)))
 }

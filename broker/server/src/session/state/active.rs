@@ -19,7 +19,7 @@ use primer_mqtt::session::{Delivery, HibernatedSession, PublishToken, Sent, Sess
 
 use super::{replica::SmallReplica, retained_lookups::Replays};
 use crate::{
-    loops::Claim,
+    loops::Reservation,
     session::{buffers::KEPT_BYTES_MAX, delivery::Queued},
     settings::Settings,
     stats::traffic::Ages,
@@ -37,7 +37,7 @@ pub(crate) struct Active {
     /// Numbers of bridged messages whose publishes have no outcome yet, oldest first. The inlet of a bridge has some
     /// too, without a connection.
     #[expect(clippy::box_collection, reason = "most sessions have none")]
-    marks: Option<Box<VecDeque<(PublishToken, Claim)>>>,
+    marks: Option<Box<VecDeque<(PublishToken, Reservation)>>>,
     /// Age of the queue; `None` if the last sweep has found no message.
     ages: Option<Box<Ages>>,
 }
@@ -61,7 +61,7 @@ impl Active {
     }
 
     /// Adds the numbers of bridged messages, which count once their publishes are committed.
-    pub(crate) fn add_marks(&mut self, marks: Vec<(PublishToken, Claim)>) {
+    pub(crate) fn add_marks(&mut self, marks: Vec<(PublishToken, Reservation)>) {
         self.marks.get_or_insert_default().extend(marks);
     }
 
@@ -73,8 +73,8 @@ impl Active {
             Outcome::Committed(proof) => (proof.token(), true),
             Outcome::Refused { token, .. } => (token, false),
         };
-        if let Some((_, claim)) = marks.pop_front_if(|(first, _)| first == token).filter(|_| is_committed) {
-            claim.confirm();
+        if let Some((_, reservation)) = marks.pop_front_if(|(first, _)| first == token).filter(|_| is_committed) {
+            reservation.confirm();
         }
     }
 

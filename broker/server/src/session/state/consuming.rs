@@ -193,9 +193,9 @@ impl Consuming {
             if !one.log.as_mut().is_some_and(|log| log.advance()) {
                 continue;
             }
-            if let (Some(durable), Some(journal)) = (&mut durable, plane.journal()) {
+            if let (Some(durable), Some(storage)) = (&mut durable, plane.storage()) {
                 durable.put(schema::filter_key(&one.whole), one.to_stored());
-                durable.note(journal);
+                durable.note(storage);
             }
             if is_replicated && !std::mem::replace(&mut self.has_moved, true) {
                 timers.arm(plane.clock.now_ms() + POSITIONS_MS, Timer::Positions(Arc::clone(client_id)));

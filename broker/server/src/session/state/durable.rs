@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 
 use primer::internal::{
     cluster::session::admission::DiskHealth,
-    frontend::Journal,
-    journal::{Change, CommitId, Draft, Promptness, QueueId, Store, Whereabouts},
+    frontend::NodeStorage,
+    storage::{Change, CommitId, Draft, LatencyProbe, Location, QueueId, Store},
 };
 use primer_core::{
     backlog::{Left, Position},
@@ -42,7 +42,7 @@ pub(crate) struct Durable {
     /// Commit that the next message of the queue waits for. The message becomes durable with this commit
     /// or a later one.
     waiting_for: Option<CommitId>,
-    pub(crate) promptness: Promptness,
+    pub(crate) latency_probe: LatencyProbe,
     /// True if a written message is gone since the set of done messages was last stored.
     has_stored_gone: bool,
     /// Last commit that has added or removed a subscription, until it or a later one is known to be durable.
@@ -63,15 +63,15 @@ impl Durable {
             has_loaded: false,
             damaged: 0,
             waiting_for: None,
-            promptness: Promptness::default(),
+            latency_probe: LatencyProbe::default(),
             has_stored_gone: false,
             filters_commit: None,
         }
     }
 
     /// Creates the stored part of a new session.
-    pub(crate) fn define(journal: &Journal, session: &Arc<SharedSession>) -> Self {
-        let queue = journal.store().new_queue();
+    pub(crate) fn define(storage: &NodeStorage, session: &Arc<SharedSession>) -> Self {
+        let queue = storage.store().new_queue();
         let mut durable = Self::new(queue, session);
         durable.change(Change::Define { queue, name: schema::session_name(&session.client_id) });
         durable
@@ -90,9 +90,9 @@ impl Durable {
     }
 
     /// Records that the message at `position` is gone. There are no messages below `floor`.
-    pub(crate) fn gone(&mut self, position: Position, floor: Position, at: Whereabouts) {
+    pub(crate) fn gone(&mut self, position: Position, floor: Position, at: Location) {
         let at = match at {
-            Whereabouts::With(ticket) => {
+            Location::With(ticket) => {
                 let at = Store::release(&ticket);
                 if ticket.is_unwanted() {
                     return; // the message is never written
@@ -101,17 +101,17 @@ impl Durable {
             }
             other => other,
         };
-        self.has_stored_gone |= !matches!(at, Whereabouts::Released(_));
+        self.has_stored_gone |= !matches!(at, Location::Released(_));
         let Position(position) = position;
         match (self.changes.last_mut(), at) {
             // A trim removes any number of stored messages at once.
-            (Some(Change::AllGone { positions, floor: last_floor, .. }), Whereabouts::Nowhere)
+            (Some(Change::AllGone { positions, floor: last_floor, .. }), Location::Nowhere)
                 if positions.end == position =>
             {
                 positions.end += 1;
                 *last_floor = floor.0.max(*last_floor);
             }
-            (_, Whereabouts::Nowhere) => {
+            (_, Location::Nowhere) => {
                 let positions = position..position + 1;
                 self.changes.push(Change::AllGone { queue: self.queue, positions, floor: floor.0 });
             }
@@ -120,27 +120,27 @@ impl Durable {
     }
 
     /// Submits the changes, for a caller that waits for their commit.
-    pub(crate) fn submit(&mut self, journal: &Journal) -> CommitId {
-        journal.store().submit(self.take_draft())
+    pub(crate) fn submit(&mut self, storage: &NodeStorage) -> CommitId {
+        storage.store().submit(self.take_draft())
     }
 
     /// Submits changes that add or remove subscriptions. Their answer is never sent from memory.
-    pub(crate) fn submit_filters(&mut self, journal: &Journal) -> CommitId {
-        let commit = self.submit(journal);
+    pub(crate) fn submit_filters(&mut self, storage: &NodeStorage) -> CommitId {
+        let commit = self.submit(storage);
         self.filters_commit = Some(commit);
         commit
     }
 
     /// Returns true if the subscriptions in memory may differ from those on the disk, which takes no writes.
-    pub(crate) fn has_unsaved_filters(&self, journal: &Journal) -> bool {
-        journal.is_read_only()
-            && self.filters_commit.is_some_and(|commit| journal.store().outcome(commit) != Some(true))
+    pub(crate) fn has_unsaved_filters(&self, storage: &NodeStorage) -> bool {
+        storage.is_read_only()
+            && self.filters_commit.is_some_and(|commit| storage.store().outcome(commit) != Some(true))
     }
 
     /// Submits the changes without waiting for their commit.
-    pub(crate) fn note(&mut self, journal: &Journal) {
+    pub(crate) fn note(&mut self, storage: &NodeStorage) {
         if !self.changes.is_empty() {
-            journal.store().note(self.take_draft());
+            storage.store().note(self.take_draft());
         }
     }
 
@@ -200,13 +200,13 @@ impl Durable {
     /// # Errors
     /// The store could not make a commit durable. The connection has to end, and the exchange starts again on the
     /// next connection.
-    pub(crate) fn release(&mut self, journal: &Journal, out: &mut Vec<u8>) -> Result<(), Refused> {
+    pub(crate) fn release(&mut self, storage: &NodeStorage, out: &mut Vec<u8>) -> Result<(), Refused> {
         self.waiting_for = None;
-        while let Some(Decided { commit, value: bytes, result }) = self.held.take_decided(journal) {
+        while let Some(Decided { commit, value: bytes, result }) = self.held.take_decided(storage) {
             self.held_bytes -= bytes.len();
             // While the disk accepts no writes, exchanges continue in memory. Otherwise no QoS 2 message would arrive.
             if let Err(why) = result
-                && (Some(commit) <= self.filters_commit || !journal.store().was_read_only_since(commit))
+                && (Some(commit) <= self.filters_commit || !storage.store().was_read_only_since(commit))
             {
                 self.unsettled = Some(commit);
                 return Err(why);
@@ -254,8 +254,8 @@ impl Durable {
     }
 
     /// Returns true if a commit that an earlier connection waited for is not durable yet.
-    pub(crate) fn is_unsettled(&self, journal: &Journal) -> bool {
-        self.unsettled.is_some_and(|commit| journal.store().outcome(commit) != Some(true))
+    pub(crate) fn is_unsettled(&self, storage: &NodeStorage) -> bool {
+        self.unsettled.is_some_and(|commit| storage.store().outcome(commit) != Some(true))
     }
 
     /// Clears the unsettled commit of an earlier connection when a new connection starts.
@@ -273,19 +273,19 @@ impl Durable {
 }
 
 /// Returns the place that the change about the end of a message has to name.
-pub(crate) fn whereabouts(left: Left<Queued>) -> Whereabouts {
+pub(crate) fn location(left: Left<Queued>) -> Location {
     match left {
         Left::Item(item) => item.at,
-        Left::Stub(_) => Whereabouts::Nowhere,
+        Left::Stub(_) => Location::Nowhere,
     }
 }
 
 /// Returns the health of the disk, as far as it matters to a session with this stored part.
 pub(crate) fn disk_health(plane: &Plane, durable: Option<&Durable>) -> DiskHealth {
-    let Some(journal) = plane.journal().filter(|_| durable.is_some()) else { return DiskHealth::Sound };
-    match journal.takes_writes() {
+    let Some(storage) = plane.storage().filter(|_| durable.is_some()) else { return DiskHealth::Sound };
+    match storage.takes_writes() {
         Err(why) => DiskHealth::Refusing(why),
-        Ok(()) if journal.is_hung() => DiskHealth::Hung,
+        Ok(()) if storage.is_hung() => DiskHealth::Hung,
         Ok(()) => DiskHealth::Sound,
     }
 }

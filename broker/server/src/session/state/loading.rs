@@ -2,7 +2,7 @@
 
 use primer::internal::{
     frontend::Clock,
-    journal::{Loaded, LoadedMessage, Positions, Whereabouts, want},
+    storage::{Loaded, LoadedMessage, Location, Positions, want},
 };
 use primer_core::{
     backlog::{Left, Position, Stub},
@@ -48,7 +48,7 @@ pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
         let leased = state.active.queue.leased().filter(|(_, item)| item.message.is_none());
         let place = |(position, item): (Position, &Queued)| match item.at {
             // A message in flight does not expire.
-            Whereabouts::At { sequence, len } => {
+            Location::At { sequence, len } => {
                 Some(Wanted::Leased(Stub::exact(position, (sequence, len), item.cost, NEVER_MS)))
             }
             _ => None,
@@ -67,12 +67,12 @@ pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
     if wanted.is_empty() {
         return;
     }
-    let (Some(durable), Some(journal)) = (&mut state.durable, hub.plane.journal()) else { return };
+    let (Some(durable), Some(storage)) = (&mut state.durable, hub.plane.storage()) else { return };
     let session = durable.begin_load();
     let wants = wanted.iter().map(|wanted| want(durable.queue, wanted.stub())).collect();
     let clock = hub.plane.clock.clone();
     let hub = hub.me();
-    journal.store().load(wants, move |loaded| {
+    storage.store().load(wants, move |loaded| {
         if let Some(session) = session.upgrade() {
             take_loaded(hub.as_deref(), &clock, &session, &wanted, loaded);
         }
@@ -165,7 +165,7 @@ fn read(
     item.was_retained = schema::was_retained(note);
     item.expires_at_ms = message.expires_at_ms();
     item.message = Some(message);
-    item.at = Whereabouts::At { sequence: loaded.sequence, len: loaded.len };
+    item.at = Location::At { sequence: loaded.sequence, len: loaded.len };
     Some(item)
 }
 

@@ -6,13 +6,13 @@ use primer::internal::{
     cluster::{
         NodeId,
         session::{
-            MessageId, MessageIdSet, Replica, ReplicaStub,
+            MessageId, MessageIdSet, ReplicaStub, SessionReplica,
             in_flight::ExchangeReplica,
             ownership::Ownership,
             wire::{Message as _, Runs},
         },
     },
-    journal::Change,
+    storage::Change,
 };
 use primer_core::{
     backlog::{Backlog, Position},
@@ -33,8 +33,8 @@ use crate::{
 
 /// Part of a session that exists only in a cluster.
 #[derive(Debug)]
-pub(crate) struct SessionReplica {
-    pub(crate) messages: Replica,
+pub(crate) struct ReplicaState {
+    pub(crate) messages: SessionReplica,
     pub(crate) note: ReplicaNote,
     pub(crate) ownership: Ownership,
     /// Number of the view and leader for which the holders were chosen.
@@ -48,7 +48,7 @@ pub(crate) struct SessionReplica {
     pub(crate) exchanges: ExchangeReplica,
 }
 
-/// Form of a [`SessionReplica`] in a stub or a hibernated session.
+/// Form of a [`ReplicaState`] in a stub or a hibernated session.
 #[derive(Debug)]
 pub(crate) struct SmallReplica {
     messages: ReplicaStub,
@@ -60,18 +60,18 @@ pub(crate) struct SmallReplica {
 }
 
 impl SmallReplica {
-    pub(crate) fn expand(self) -> Box<SessionReplica> {
-        Box::new(SessionReplica {
+    pub(crate) fn expand(self) -> Box<ReplicaState> {
+        Box::new(ReplicaState {
             placed: self.placed,
             may_lack: self.may_lack,
             exchanges: self.exchanges.map(|exchanges| *exchanges).unwrap_or_default(),
-            ..SessionReplica::new(self.messages.into(), self.note, self.ownership)
+            ..ReplicaState::new(self.messages.into(), self.note, self.ownership)
         })
     }
 }
 
-impl SessionReplica {
-    pub(crate) fn new(messages: Replica, note: ReplicaNote, ownership: Ownership) -> Self {
+impl ReplicaState {
+    pub(crate) fn new(messages: SessionReplica, note: ReplicaNote, ownership: Ownership) -> Self {
         Self {
             messages,
             note,
@@ -205,11 +205,11 @@ impl SessionReplica {
 
     /// Lets the next commit say which messages are spare copies. They would otherwise go first after a restart.
     pub(crate) fn store_spares(&mut self, plane: &Plane, durable: Option<&mut Durable>) {
-        let (Some(durable), Some(journal)) = (durable, plane.journal()) else { return };
+        let (Some(durable), Some(storage)) = (durable, plane.storage()) else { return };
         let Some(spares) = self.messages.take_unstored_spares() else { return };
         let value = spares.to_le_bytes().into();
         durable.change(Change::PutLater { queue: durable.queue, key: schema::SPARES.into(), value });
-        durable.note(journal);
+        durable.note(storage);
     }
 
     /// Takes the fields of a replica that knows no message.

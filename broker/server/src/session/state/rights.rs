@@ -29,7 +29,7 @@ impl ReadRights {
     pub(crate) fn set_reader(&mut self, identity: &Arc<Identity>) -> bool {
         let before = self.reader.replace(Arc::clone(identity));
         before.is_none_or(|before| {
-            (&before.username, before.standing) != (&identity.username, identity.standing)
+            (&before.username, before.verification) != (&identity.username, identity.verification)
                 || !before.has_grant_of(identity)
         })
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use primer::internal::frontend::{Budget, Deposit};
 use primer_core::commit::Refused;
 
-use super::{Parties, Party};
+use super::{Tenant, Tenants};
 use crate::{
     access::Identity,
     limits::RESERVE_PART,
@@ -21,7 +21,7 @@ const DELAYED_BYTES: usize = 256;
 
 /// Account of a user for the messages that the node keeps.
 #[derive(Debug)]
-pub(crate) struct Keeper(Arc<Party>);
+pub(crate) struct KeptAccount(Arc<Tenant>);
 
 /// Memory in which a user keeps a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,26 +32,26 @@ pub(crate) enum Pool {
     Reserve,
 }
 
-impl Keeper {
+impl KeptAccount {
     /// Returns the account of a publisher; `None` without a proven user, whose rights nobody can narrow.
-    pub(crate) fn of(parties: &Parties, by: Option<&Identity>) -> Option<Self> {
-        by.filter(|by| by.proven().is_some() && !by.is_operator).map(|by| Self(parties.of(by)))
+    pub(crate) fn of(tenants: &Tenants, by: Option<&Identity>) -> Option<Self> {
+        by.filter(|by| by.proven().is_some() && !by.is_operator).map(|by| Self(tenants.of(by)))
     }
 
     /// Returns the pool in which the user may keep so many bytes more.
     ///
     /// # Errors
     /// The user has its share of the memory or of the disk.
-    pub(crate) fn find_pool(&self, plane: &Plane, parties: &Parties, bytes: usize) -> Result<Pool, Refused> {
+    pub(crate) fn find_pool(&self, plane: &Plane, tenants: &Tenants, bytes: usize) -> Result<Pool, Refused> {
         let budget = &plane.budget;
         let own = self.0.kept.used();
         let is_within_share = !budget.lacks_room_to_keep() && !Budget::has_share(own, budget.room_to_keep());
         let keeps_little = own + bytes <= budget.limit() / RESERVE_PART;
-        let has_reserve = keeps_little && parties.reserve.used() + bytes < budget.free();
+        let has_reserve = keeps_little && tenants.reserve.used() + bytes < budget.free();
         if !is_within_share && !has_reserve {
             return Err(Refused::MemoryFull);
         }
-        let disk = plane.journal().map(|journal| journal.store().taken_of_room());
+        let disk = plane.storage().map(|storage| storage.store().taken_of_room());
         if disk.is_some_and(|(taken, room)| Budget::has_share(own, budget.disk_to_keep(taken, room))) {
             return Err(Refused::DiskFull);
         }
@@ -63,26 +63,26 @@ impl Keeper {
     /// # Errors
     /// The user has its share of the memory, of the disk, or of the number of delayed messages.
     pub(crate) fn find_pool_to_delay(&self, hub: &Hub, bytes: usize) -> Result<Pool, Refused> {
-        hub.parties.delayed.release(hub.plane.clock.now_ms());
+        hub.tenants.delayed.release(hub.plane.clock.now_ms());
         let left = hub.settings.options().node.delayed_max.saturating_sub(hub.delayed());
         if Budget::has_share(self.0.delayed.used(), left) {
             return Err(Refused::StoreFull);
         }
-        self.find_pool(&hub.plane, &hub.parties, DELAYED_BYTES + bytes)
+        self.find_pool(&hub.plane, &hub.tenants, DELAYED_BYTES + bytes)
     }
 
     /// Charges the bytes of a retained message to the user.
-    pub(crate) fn deposit(&self, parties: &Parties, pool: Pool, bytes: usize) -> Deposit {
+    pub(crate) fn deposit(&self, tenants: &Tenants, pool: Pool, bytes: usize) -> Deposit {
         let own = Deposit::new(&self.0.kept, bytes);
         match pool {
             Pool::Share => own,
-            Pool::Reserve => own.and(&parties.reserve, bytes),
+            Pool::Reserve => own.and(&tenants.reserve, bytes),
         }
     }
 
     /// Charges a delayed message to the user until it is due.
-    pub(crate) fn add_delayed(&self, parties: &Parties, pool: Pool, due_ms: u64, bytes: usize) {
-        let deposit = self.deposit(parties, pool, DELAYED_BYTES + bytes).and(&self.0.delayed, 1);
-        parties.delayed.0.lock().entry(due_ms.next_multiple_of(1_000)).or_default().push(deposit);
+    pub(crate) fn add_delayed(&self, tenants: &Tenants, pool: Pool, due_ms: u64, bytes: usize) {
+        let deposit = self.deposit(tenants, pool, DELAYED_BYTES + bytes).and(&self.0.delayed, 1);
+        tenants.delayed.0.lock().entry(due_ms.next_multiple_of(1_000)).or_default().push(deposit);
     }
 }

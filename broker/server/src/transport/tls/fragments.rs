@@ -18,12 +18,12 @@ const MAX_FRAGMENT_LENGTH: [u8; 2] = [0, 1];
 
 /// Stream that keeps a copy of its first bytes.
 #[derive(Debug)]
-pub(super) struct Greeted<S> {
+pub(super) struct RecordingStream<S> {
     pub(super) stream: S,
     seen: Vec<u8>,
 }
 
-impl<S> Greeted<S> {
+impl<S> RecordingStream<S> {
     pub(super) const fn new(stream: S) -> Self {
         Self { stream, seen: Vec::new() }
     }
@@ -34,7 +34,7 @@ impl<S> Greeted<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
@@ -44,7 +44,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 pub use self::stream::TlsStream;
-use self::{fragments::Greeted, stamps::Watch, version1::AlsoVersion1};
+use self::{fragments::RecordingStream, stamps::Watch, version1::AlsoVersion1};
 use super::{
     certificates::{Material, TlsError, files},
     subject::ClientName,
@@ -122,8 +122,9 @@ impl Tls {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let serving = Arc::clone(&self.0.serving.read());
-        let start =
-            LazyConfigAcceptor::new(Acceptor::default(), Greeted::new(stream)).await.map_err(failure::explain)?;
+        let start = LazyConfigAcceptor::new(Acceptor::default(), RecordingStream::new(stream))
+            .await
+            .map_err(failure::explain)?;
         let alpn = self.0.alpn.as_bytes();
         let asks_for_another =
             start.client_hello().alpn().is_some_and(|mut protocols| !protocols.any(|protocol| protocol == alpn));

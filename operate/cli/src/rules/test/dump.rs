@@ -3,7 +3,7 @@
 use std::{fs::File, io, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
-use primer_dump::{Perused, PerusedPlace};
+use primer_dump::{ScannedMessage, ScannedPlace};
 use primer_mapping::{
     Content, Msg, Origin,
     dry_run::{Given, To},
@@ -25,7 +25,7 @@ pub(super) fn feed(
     let mut failed = None;
     let mut last_unix_ms = 0;
     let mut is_found = false;
-    let read = primer_dump::peruse(input, &mut |message| {
+    let read = primer_dump::scan(input, &mut |message| {
         for given in given(&message, queue, &mut last_unix_ms) {
             is_found = true;
             if let Err(error) = given.and_then(&mut *take) {
@@ -49,8 +49,12 @@ pub(super) fn feed(
 
 /// Returns a message once for all rules, and once more for rules on queues for each further queue that has the message.
 /// A retained message has no time in a dump, and gets the time of the message before it.
-fn given(message: &Perused<'_>, queue: Option<&str>, last_unix_ms: &mut u64) -> Vec<anyhow::Result<Given<'static>>> {
-    let is_wanted = |place: &&PerusedPlace| queue.is_none_or(|queue| queue == place.queue);
+fn given(
+    message: &ScannedMessage<'_>,
+    queue: Option<&str>,
+    last_unix_ms: &mut u64,
+) -> Vec<anyhow::Result<Given<'static>>> {
+    let is_wanted = |place: &&ScannedPlace| queue.is_none_or(|queue| queue == place.queue);
     let mut all: Vec<anyhow::Result<Given<'static>>> = Vec::new();
     for place in message.places.iter().filter(is_wanted) {
         *last_unix_ms = place.published_unix_ms;
@@ -66,7 +70,7 @@ fn given(message: &Perused<'_>, queue: Option<&str>, last_unix_ms: &mut u64) -> 
     all
 }
 
-fn in_queue(message: &Perused<'_>, place: &PerusedPlace) -> anyhow::Result<Msg> {
+fn in_queue(message: &ScannedMessage<'_>, place: &ScannedPlace) -> anyhow::Result<Msg> {
     let dead = match &place.dead {
         None => None,
         Some((queue, reason, deliveries)) => {
@@ -99,7 +103,7 @@ fn in_queue(message: &Perused<'_>, place: &PerusedPlace) -> anyhow::Result<Msg> 
     }))
 }
 
-fn content(message: &Perused<'_>, origin: Origin) -> Content {
+fn content(message: &ScannedMessage<'_>, origin: Origin) -> Content {
     Content {
         topic: message.topic.into(),
         payload: message.payload.into(),

@@ -118,9 +118,8 @@ pub(super) fn run(test: &Test) -> anyhow::Result<ExitCode> {
     // Messages before an invalid line were tried, and their results are shown.
     print(&run, &cases, test.target.json)?;
     fed?;
-    let (calls, failures) = run
-        .figures()
-        .fold((0, 0), |(calls, failures), (_, figures)| (calls + figures.calls, failures + figures.failed()));
+    let (calls, failures) =
+        run.stats().fold((0, 0), |(calls, failures), (_, stats)| (calls + stats.calls, failures + stats.failed()));
     if calls == 0 {
         eprintln!("primer: no message came that matches one of these rules");
         return Ok(ExitCode::FAILURE);
@@ -168,12 +167,12 @@ fn tables(test: &Test) -> anyhow::Result<Lookups> {
 fn print(run: &DryRun<'_>, cases: &Cases, is_json: bool) -> anyhow::Result<()> {
     if is_json {
         let rules: Map<String, Value> =
-            run.figures().map(|(rule, figures)| (rule.id().to_owned(), figures.to_json())).collect();
+            run.stats().map(|(rule, stats)| (rule.id().to_owned(), stats.to_json())).collect();
         let cases = cases.rest_of_json();
         let seen = run.seen();
         return write(format!("{cases},\"messages\":{seen},\"rules\":{}}}\n", Value::Object(rules)).as_bytes());
     }
-    let mut all: Vec<String> = run.figures().map(|(rule, figures)| stats::people(rule, figures)).collect();
+    let mut all: Vec<String> = run.stats().map(|(rule, stats)| stats::people(rule, stats)).collect();
     all.extend(Some(cases.people()).filter(|cases| !cases.is_empty()));
     write(all.join("\n").as_bytes())
 }

@@ -1,8 +1,8 @@
-//! Figures of a dry run, for people.
+//! Statistics of a dry run, for people.
 
 use std::fmt::Write as _;
 
-use primer_mapping::{Rule, dry_run::Figures};
+use primer_mapping::{Rule, dry_run::DryRunStats};
 
 use crate::{
     rules::{check, micros},
@@ -13,8 +13,8 @@ use crate::{
 /// Maximum number of destinations shown, those with the most outputs first.
 const DESTINATIONS_SHOWN: usize = 20;
 
-/// Returns the figures of a rule for people.
-pub(super) fn people(rule: &Rule, figures: &Figures) -> String {
+/// Returns the statistics of a rule for people.
+pub(super) fn people(rule: &Rule, stats: &DryRunStats) -> String {
     let stage = check::stage(rule.stage());
     let source = plain(&rule.source().to_string());
     let mut shown =
@@ -22,18 +22,18 @@ pub(super) fn people(rule: &Rule, figures: &Figures) -> String {
     let mut line = |name: &str, value: &str| {
         let _ = writeln!(shown, "  {name:<11} {value}");
     };
-    let seen = units::count(figures.messages);
-    let calls = units::count(figures.calls);
-    let changed = units::count(figures.changed);
+    let seen = units::count(stats.messages);
+    let calls = units::count(stats.calls);
+    let changed = units::count(stats.changed);
     line("messages", &format!("{seen} seen, {calls} matched, {changed} changed"));
-    if figures.calls == 0 {
+    if stats.calls == 0 {
         return shown;
     }
-    if !figures.verdicts.is_empty() {
-        let verdicts = figures.verdicts.iter().map(|(name, count)| format!("{} {name}", units::count(*count)));
+    if !stats.verdicts.is_empty() {
+        let verdicts = stats.verdicts.iter().map(|(name, count)| format!("{} {name}", units::count(*count)));
         line("verdicts", &verdicts.collect::<Vec<String>>().join(", "));
     }
-    for (reason, (count, first, topic)) in &figures.failures {
+    for (reason, (count, first, topic)) in &stats.failures {
         let reason = reason.replace('_', " ");
         line(
             "failed",
@@ -44,20 +44,20 @@ pub(super) fn people(rule: &Rule, figures: &Figures) -> String {
             ),
         );
     }
-    line("outputs", &units::count(figures.outputs));
-    let mut destinations: Vec<(&String, &u64)> = figures.destinations.iter().collect();
+    line("outputs", &units::count(stats.outputs));
+    let mut destinations: Vec<(&String, &u64)> = stats.destinations.iter().collect();
     destinations.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
     for (to, count) in destinations.iter().take(DESTINATIONS_SHOWN) {
         line("", &format!("{} to {}", units::count(**count), plain(to)));
     }
     let more = destinations.iter().skip(DESTINATIONS_SHOWN).map(|(_, count)| **count).sum::<u64>();
-    if more + figures.destinations_left_out > 0 {
-        line("", &format!("{} to others", units::count(more + figures.destinations_left_out)));
+    if more + stats.destinations_left_out > 0 {
+        line("", &format!("{} to others", units::count(more + stats.destinations_left_out)));
     }
-    let [mean, p99, max] = figures.micros();
+    let [mean, p99, max] = stats.micros();
     line("time", &format!("mean {}, p99 {}, max {}", micros(mean), micros(p99), micros(max)));
-    let mean = units::count(figures.operations_mean().round() as u64);
-    line("operations", &format!("mean {mean}, max {}", units::count(figures.operations_max)));
+    let mean = units::count(stats.operations_mean().round() as u64);
+    line("operations", &format!("mean {mean}, max {}", units::count(stats.operations_max)));
     shown
 }
 
@@ -83,7 +83,7 @@ mod tests {
         });"#;
         let set = Ruleset::load(&Host::new(), &[("f", script)]).unwrap();
         let mut run = DryRun::new(&set, None);
-        let shown = |run: &DryRun<'_>| run.figures().map(|(rule, figures)| people(rule, figures)).collect::<String>();
+        let shown = |run: &DryRun<'_>| run.stats().map(|(rule, stats)| people(rule, stats)).collect::<String>();
         let take = |run: &mut DryRun<'_>, topic: &str, text: &str| {
             let content = Content { topic: topic.into(), payload: text.as_bytes().into(), ..Content::default() };
             run.take(&Given { message: Msg::new(content), to: To::All }, &mut |_, _, _| ());
@@ -105,7 +105,7 @@ mod tests {
         ] {
             assert!(text.contains(line), "no {line:?} in {text}");
         }
-        let json = run.figures().map(|(_, figures)| figures.to_json()).next().unwrap();
+        let json = run.stats().map(|(_, stats)| stats.to_json()).next().unwrap();
         assert_eq!((&json["outputs"], &json["destinations"]["t/0"]), (&json!(62), &json!(4)));
         assert_eq!((&json["verdicts"], &json["failures"]["error"]["count"]), (&json!({"drop": 1, "ok": 2}), &json!(1)));
     }

@@ -43,7 +43,7 @@ fn a_lease_that_ends_is_delivered_again_and_its_late_acknowledgement_counts_whil
     assert!(given[1].settle(&mut queue, 9, Verdict::Ack).is_ok());
     queue.on_time(10);
     check(&queue);
-    assert_eq!(queue.group_figures(group).leased, 0);
+    assert_eq!(queue.group_stats(group).leased, 0);
     assert_eq!(given[0].settle(&mut queue, 10, NACK), Err(Stale), "it is returned already");
     assert_eq!(given[0].settle(&mut queue, 10, Verdict::Ack), Ok(()));
     assert!(queue.is_empty());
@@ -86,7 +86,7 @@ fn a_nack_waits_for_its_own_delay_or_for_that_of_the_queue() {
     let given = dispatch(&mut queue, 0);
     given[0].settle(&mut queue, 0, NACK).unwrap();
     given[1].settle(&mut queue, 0, Verdict::Nack { delay_ms: Some(20) }).unwrap();
-    assert_eq!(queue.group_figures(group), GroupFigures { pending: 2, leased: 0, waiting: 2, consumers: 1 });
+    assert_eq!(queue.group_stats(group), GroupStats { pending: 2, leased: 0, waiting: 2, consumers: 1 });
     assert!(tick(&mut queue, 19).is_empty());
     assert_eq!(queue.next_deadline_ms(), Some(20));
     assert_eq!(ids(&tick(&mut queue, 20)), [1]);
@@ -112,15 +112,19 @@ fn a_message_goes_to_the_dead_letters_when_it_was_delivered_too_often_or_is_reje
     let given = dispatch(&mut queue, 0);
     given[1].settle(&mut queue, 0, Verdict::Reject).unwrap();
     given[0].settle(&mut queue, 0, NACK).unwrap();
-    assert_eq!(fates(&mut queue), [(1, EndReason::Dead(Death::Rejected))]);
+    assert_eq!(fates(&mut queue), [(1, EndReason::Dead(DeadLetterReason::Rejected))]);
     assert_eq!(dispatch(&mut queue, 0)[0].attempt(), 2);
     queue.detach(0, group, consumer);
     queue.attach(group, credit(1)).unwrap();
     assert_eq!(dispatch(&mut queue, 0)[0].attempt(), 3);
     queue.on_time(10);
     let events = queue.take_events();
-    let Some(Event::Gone { fate: EndReason::Dead(Death::Deliveries), attempts: 3, left: Left::Item(item), .. }) =
-        events.first()
+    let Some(Event::Gone {
+        fate: EndReason::Dead(DeadLetterReason::Deliveries),
+        attempts: 3,
+        left: Left::Item(item),
+        ..
+    }) = events.first()
     else {
         panic!("{events:?}");
     };
@@ -157,13 +161,13 @@ fn an_extended_lease_ends_at_its_new_time_earlier_or_later() {
     queue.extend(5, given[0].receipt(), Some(100)).unwrap();
     queue.on_time(104);
     check(&queue);
-    assert_eq!((queue.group_figures(group).leased, queue.next_deadline_ms()), (2, Some(105)));
+    assert_eq!((queue.group_stats(group).leased, queue.next_deadline_ms()), (2, Some(105)));
     given[0].settle(&mut queue, 104, Verdict::Ack).unwrap();
     queue.extend(104, given[1].receipt(), Some(2)).unwrap();
     queue.on_time(105);
-    assert_eq!((queue.group_figures(group).leased, queue.next_deadline_ms()), (1, Some(106)));
+    assert_eq!((queue.group_stats(group).leased, queue.next_deadline_ms()), (1, Some(106)));
     queue.on_time(106);
-    assert_eq!(queue.group_figures(group).leased, 0);
+    assert_eq!(queue.group_stats(group).leased, 0);
 }
 
 #[test]
@@ -176,7 +180,7 @@ fn a_lease_without_an_end_lasts_as_long_as_its_consumer() {
     assert!(tick(&mut queue, u64::MAX - 1).is_empty());
     assert_eq!(queue.next_deadline_ms(), None);
     queue.detach(0, group, consumer);
-    assert_eq!(queue.group_figures(group).leased, 0);
+    assert_eq!(queue.group_stats(group).leased, 0);
 }
 
 #[test]
@@ -229,7 +233,7 @@ fn what_expired_under_a_lease_expires_when_it_comes_back() {
     queue.detach(8, group, consumer);
     assert_eq!(queue.next_deadline_ms(), Some(8), "it is overdue");
     assert!(push_at(&mut queue, 8, 4, None, letter(1)).is_ok());
-    assert_eq!((queue.counts().expired, queue.group_figures(group).waiting), (1, 0));
+    assert_eq!((queue.counts().expired, queue.group_stats(group).waiting), (1, 0));
 }
 
 /// The same case with two groups, one of which has finished the message.
@@ -242,7 +246,7 @@ fn what_expired_under_a_lease_expires_for_the_other_groups_when_that_one_is_done
     queue.on_time(8);
     given.settle(&mut queue, 8, Verdict::Ack).unwrap();
     queue.on_time(9);
-    assert_eq!((queue.len(), queue.group_figures(other).pending), (0, 0));
+    assert_eq!((queue.len(), queue.group_stats(other).pending), (0, 0));
 }
 
 #[test]
@@ -253,7 +257,7 @@ fn a_message_that_its_store_refused_is_as_if_it_had_not_been() {
     push(&mut queue, void);
     push(&mut queue, letter(1));
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1]);
-    assert_eq!((queue.len(), queue.group_figures(group).pending), (1, 1));
+    assert_eq!((queue.len(), queue.group_stats(group).pending), (1, 1));
     let void = letter(2);
     push(&mut queue, void.clone());
     assert!(!queue.end_void());

@@ -34,7 +34,7 @@ fn work_off(
     let mut ids = Vec::new();
     let mut entries_max = 0;
     for _ in 0..BACKLOG {
-        if queue.group_figures(group).pending == 0 {
+        if queue.group_stats(group).pending == 0 {
             break;
         }
         queue.dispatch(now_ms);
@@ -115,14 +115,14 @@ fn no_message_of_a_span_is_delivered_after_its_own_deadline_or_dropped_before_it
 
 #[test]
 fn the_messages_of_many_users_fold_and_a_flood_stays_in_the_share_of_its_user() {
-    let of_many = |id| Letter { party: PartyId::named(id % 9), ..reading(id) };
+    let of_many = |id| Letter { tenant: TenantId::named(id % 9), ..reading(id) };
     let mut queue = backlog(TERMS, of_many);
     assert!(queue.tracker.messages.lists[0].entries.len() < UNMIXED_ENTRIES_MAX * 3 / 2);
     for id in BACKLOG..6 * BACKLOG {
-        push(&mut queue, Letter { party: PartyId::named("flood"), ..reading(id) });
+        push(&mut queue, Letter { tenant: TenantId::named("flood"), ..reading(id) });
         queue.chill_above(1 << 20);
     }
-    assert!(queue.is_filled_by_another(PartyId::named(1_u64)));
+    assert!(queue.is_filled_by_another(TenantId::named(1_u64)));
     assert_eq!(queue.purge(), 6 * BACKLOG as usize);
 }
 

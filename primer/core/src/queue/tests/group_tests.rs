@@ -31,7 +31,9 @@ fn every_group_gets_every_message_and_it_is_gone_after_the_last() {
     assert_eq!(fates(&mut queue), [(0, EndReason::Acked)]);
     given[1].settle(&mut queue, 0, Verdict::Reject).unwrap();
     let events = queue.take_events();
-    let [Event::Done { fate: EndReason::Dead(Death::Rejected), left: Some(Left::Item(item)), .. }] = &events[..] else {
+    let [Event::Done { fate: EndReason::Dead(DeadLetterReason::Rejected), left: Some(Left::Item(item)), .. }] =
+        &events[..]
+    else {
         panic!("{events:?}");
     };
     assert_eq!((item.id, queue.len(), queue.counts().dead), (1, 1, 1));
@@ -44,7 +46,7 @@ fn messages_wait_for_the_first_group() {
     push_all(&mut queue, 0..3);
     check(&queue);
     let (group, _) = queue.add_group("late", GroupOptions::default(), false).unwrap();
-    assert_eq!(queue.group_figures(group).pending, 3);
+    assert_eq!(queue.group_stats(group).pending, 3);
     queue.attach(group, credit(9)).unwrap();
     assert_eq!(drain(&mut queue, 0), [0, 1, 2]);
 }
@@ -71,8 +73,8 @@ fn a_later_group_begins_with_what_is_there_or_with_what_comes() {
     let (old, _) = queue.add_group("old", GroupOptions::default(), false).unwrap();
     let (new, _) = queue.add_group("new", GroupOptions::default(), true).unwrap();
     push(&mut queue, letter(3));
-    let figures = [first, old, new].map(|group| queue.group_figures(group).pending);
-    assert_eq!(figures, [3, 3, 1]);
+    let stats = [first, old, new].map(|group| queue.group_stats(group).pending);
+    assert_eq!(stats, [3, 3, 1]);
     queue.attach(old, credit(9)).unwrap();
     queue.attach(new, credit(9)).unwrap();
     let mut all = drain(&mut queue, 0);
@@ -90,7 +92,7 @@ fn a_late_acknowledgement_ends_the_protection_of_a_lease() {
     let early = dispatch(&mut queue, 0)[0];
     let again = (1..100).find(|step| !tick(&mut queue, step * 10).is_empty()).expect("it is delivered again");
     early.settle(&mut queue, again * 10, Verdict::Ack).unwrap();
-    assert_eq!((queue.group_figures(first).pending, queue.purge()), (0, 1));
+    assert_eq!((queue.group_stats(first).pending, queue.purge()), (0, 1));
 }
 
 #[test]
@@ -140,7 +142,7 @@ fn there_are_so_many_groups_and_no_more() {
     push(&mut queue, letter(0));
     queue.remove_group(groups[7]);
     let (again, _) = queue.add_group("more", GroupOptions::default(), false).unwrap();
-    assert_eq!((again, queue.group_figures(again).pending), (groups[7], 1));
+    assert_eq!((again, queue.group_stats(again).pending), (groups[7], 1));
     for group in groups {
         queue.attach(group, credit(1)).unwrap();
     }

@@ -97,7 +97,10 @@ fn check_consumers(group: &ConsumerGroup) {
         if group.options.mode == Mode::AtLeastOnce {
             let leased = group.leases.iter().filter(|(_, lease)| lease.consumer == consumer.id);
             let leased: BTreeSet<u64> = leased.map(|(position, _)| *position).collect();
-            assert_eq!(consumer.window.loans().map(|loan| loan.position).collect::<BTreeSet<_>>(), leased);
+            assert_eq!(
+                consumer.window.assignments().map(|assignment| assignment.position).collect::<BTreeSet<_>>(),
+                leased
+            );
         }
         let turns = group.ring.iter().filter(|one| **one == consumer.id).count();
         assert_eq!(turns, usize::from(consumer.free() > 0), "credit and turn differ");

@@ -156,16 +156,16 @@ impl Model {
     }
 
     /// Ends leases and delays. `others` has the rest of each group, by its serial number.
-    fn on_time(&mut self, others: &BTreeMap<u64, Others>) {
+    fn on_time(&mut self, others: &BTreeMap<u64, OtherConsumers>) {
         let now_ms = self.now_ms;
         let retry_delay_ms = self.terms().retry_delay_ms;
         let over = self.workers.iter_mut().flat_map(|worker| worker.window.expire(now_ms, others[&worker.serial]));
-        for (loan, verdict) in over.collect::<Vec<_>>() {
+        for (assignment, verdict) in over.collect::<Vec<_>>() {
             match verdict {
                 Verdict::Nack { delay_ms } => {
-                    self.lapse(loan.lease, Verdict::Nack { delay_ms: delay_ms.max(retry_delay_ms) });
+                    self.lapse(assignment.lease, Verdict::Nack { delay_ms: delay_ms.max(retry_delay_ms) });
                 }
-                other => self.lapse(loan.lease, other),
+                other => self.lapse(assignment.lease, other),
             }
         }
         for (_, state) in self.mails.iter_mut().flat_map(|mail| &mut mail.states) {
@@ -259,8 +259,10 @@ impl Model {
                 self.once = Some((serial, position));
             }
             (EndReason::Acked, Cause::Word(of, Verdict::Ack))
-            | (EndReason::Dead(Death::Rejected), Cause::Word(of, Verdict::Reject)) => assert_eq!(of, position),
-            (EndReason::Dead(Death::Deliveries), Cause::Word(..) | Cause::Time | Cause::Leaves) => {
+            | (EndReason::Dead(DeadLetterReason::Rejected), Cause::Word(of, Verdict::Reject)) => {
+                assert_eq!(of, position);
+            }
+            (EndReason::Dead(DeadLetterReason::Deliveries), Cause::Word(..) | Cause::Time | Cause::Leaves) => {
                 assert!(matches!(before, State::Dying), "{before:?}");
             }
             (EndReason::Expired, _) => {
@@ -280,7 +282,7 @@ impl Model {
             (EndReason::Expired, _) => assert!(now_ms > mail.letter.expires_at_ms && !is_leased),
             (EndReason::Void, _) => assert!(mail.letter.is_void.get()),
             (EndReason::Lost, Cause::Lost(of)) => assert_eq!(of, position),
-            (EndReason::Trimmed | EndReason::Dead(Death::Overflow), Cause::Push) => {
+            (EndReason::Trimmed | EndReason::Dead(DeadLetterReason::Overflow), Cause::Push) => {
                 self.counts.dead += u64::from(fate != EndReason::Trimmed);
                 let others = self.mails.iter().filter(|other| !other.is_gone && !other.is_leased());
                 for other in others {
@@ -313,9 +315,12 @@ impl Model {
         assert!(worker.window.len() < worker.window.credit().messages, "more than its credit");
         if has_limit {
             assert!(!given.attempts.is_suspect() || worker.window.is_empty(), "a suspect has company");
-            assert!(worker.window.loans().all(|loan| !loan.attempts.is_suspect()), "a suspect gets company");
+            assert!(
+                worker.window.assignments().all(|assignment| !assignment.attempts.is_suspect()),
+                "a suspect gets company"
+            );
         }
-        worker.window.lend(now_ms, Loan { lease, position: given.position.0, attempts: given.attempts }, false);
+        worker.window.assign(now_ms, Assignment { lease, position: given.position.0, attempts: given.attempts }, false);
         if given.lease.is_none() {
             worker.window.extend(now_ms, lease, Some(u64::MAX));
         }

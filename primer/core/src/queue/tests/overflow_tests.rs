@@ -19,9 +19,10 @@ fn a_queue_that_rejects_keeps_what_it_has() {
 
 #[test]
 fn the_oldest_that_nobody_has_go_down_to_nine_tenths() {
-    for (overflow, fate) in
-        [(Overflow::DropOldest, EndReason::Trimmed), (Overflow::DeadLetter, EndReason::Dead(Death::Overflow))]
-    {
+    for (overflow, fate) in [
+        (Overflow::DropOldest, EndReason::Trimmed),
+        (Overflow::DeadLetter, EndReason::Dead(DeadLetterReason::Overflow)),
+    ] {
         let mut queue = full(overflow);
         let leased = dispatch(&mut queue, 0);
         assert_eq!(ids(&leased), [0, 1, 2]);
@@ -124,7 +125,7 @@ fn a_queue_that_ends_says_what_was_in_it() {
 }
 
 fn of_user(name: &str, id: u64) -> Letter {
-    Letter { party: PartyId::named(name), ..letter(id) }
+    Letter { tenant: TenantId::named(name), ..letter(id) }
 }
 
 #[test]

@@ -47,8 +47,8 @@ fn a_page_has_its_bound_and_changes_nothing() {
     dispatch(&mut queue, 0);
     let seen = queue.peek(Position(0), false, usize::MAX);
     assert_eq!(seen.len(), PEEK_MAX);
-    assert_eq!(seen[0].standing, Standing::Leased);
-    assert_eq!((seen[1].standing, seen[1].priority), (Standing::Ready, 4));
+    assert_eq!(seen[0].state, DeliveryState::Leased);
+    assert_eq!((seen[1].state, seen[1].priority), (DeliveryState::Ready, 4));
     assert_eq!(seen[1].left, Left::Item(letter(1)));
     assert!(queue.take_events().is_empty() && queue.peek(Position(0), true, 0).is_empty());
     check(&queue);

@@ -11,9 +11,12 @@ fn a_scheduled_message_comes_at_its_time_and_lets_others_pass() {
     push(&mut queue, letter(3));
     let given = dispatch(&mut queue, 5);
     assert_eq!(ids(&given), [2, 3]);
-    assert_eq!(queue.group_figures(group).waiting, 2);
-    let standings: Vec<Standing> = queue.peek(Position(0), false, 9).into_iter().map(|seen| seen.standing).collect();
-    assert_eq!(standings, [Standing::Waiting(30), Standing::Waiting(20), Standing::Leased, Standing::Leased]);
+    assert_eq!(queue.group_stats(group).waiting, 2);
+    let states: Vec<DeliveryState> = queue.peek(Position(0), false, 9).into_iter().map(|seen| seen.state).collect();
+    assert_eq!(
+        states,
+        [DeliveryState::Waiting(30), DeliveryState::Waiting(20), DeliveryState::Leased, DeliveryState::Leased]
+    );
     assert_eq!(queue.next_deadline_ms(), Some(15), "the leases end");
     given.iter().for_each(|one| one.ack(&mut queue));
     assert!(tick(&mut queue, 19).is_empty());
@@ -38,7 +41,7 @@ fn a_scheduled_message_waits_whatever_else_happens() {
     let puller = queue.attach(again, credit(5)).unwrap();
     queue.pull(2, again, puller, 5);
     assert!(tick(&mut queue, 49).is_empty());
-    assert_eq!(queue.peek(at, false, 1)[0].standing, Standing::Waiting(50));
+    assert_eq!(queue.peek(at, false, 1)[0].state, DeliveryState::Waiting(50));
     assert_eq!(tick(&mut queue, 50).len(), 2);
 }
 
@@ -87,10 +90,10 @@ fn what_is_taken_out_waits_no_longer() {
         push(&mut queue, letter(round));
         let given = dispatch(&mut queue, 0);
         given[0].settle(&mut queue, 0, Verdict::Nack { delay_ms: Some(1 << 40) }).unwrap();
-        assert_eq!(queue.group_figures(group).waiting, 2);
+        assert_eq!(queue.group_stats(group).waiting, 2);
         assert_eq!(queue.purge(), 2);
         check(&queue);
-        assert_eq!(queue.group_figures(group), GroupFigures { consumers: 1, ..GroupFigures::default() });
+        assert_eq!(queue.group_stats(group), GroupStats { consumers: 1, ..GroupStats::default() });
     }
     queue.on_time(10);
     assert_eq!(queue.next_deadline_ms(), None);

@@ -24,7 +24,7 @@ fn load(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<Given> {
 fn what_is_stored_comes_in_its_order_once_it_was_read() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     for position in 0..10 {
-        queue.restore(if position == 7 { 9 } else { 4 }, None, stub(position).into(), PartyId::NOBODY, |_| true);
+        queue.restore(if position == 7 { 9 } else { 4 }, None, stub(position).into(), TenantId::NOBODY, |_| true);
     }
     check(&queue);
     assert_eq!((queue.len(), queue.tracker.messages.hot, queue.next_position()), (10, 0, Position(10)));
@@ -48,7 +48,7 @@ fn what_is_stored_comes_in_its_order_once_it_was_read() {
 fn a_message_that_cannot_be_read_is_gone_and_the_next_one_comes() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     for position in 0..2 {
-        queue.restore(4, None, stub(position).into(), PartyId::NOBODY, |_| true);
+        queue.restore(4, None, stub(position).into(), TenantId::NOBODY, |_| true);
     }
     queue.attach(group, credit(9)).unwrap();
     dispatch(&mut queue, 0);
@@ -105,7 +105,7 @@ fn a_leased_message_that_went_from_memory_is_read_again_when_it_comes_back() {
 fn one_read_asks_for_those_behind_and_no_more_than_a_window() {
     let (mut queue, group) = grouped(TERMS, BY_KEY);
     for position in 0..LOAD_WINDOW as u64 * 2 {
-        queue.restore(4, None, stub(position).into(), PartyId::NOBODY, |_| true);
+        queue.restore(4, None, stub(position).into(), TenantId::NOBODY, |_| true);
     }
     queue.attach(group, credit(1)).unwrap();
     dispatch(&mut queue, 0);
@@ -150,14 +150,14 @@ fn cold_messages_of_a_key_keep_their_order() {
 fn an_earlier_incarnation_goes_on() {
     let (mut queue, first) = grouped(Terms { deliveries_max: 3, ..TERMS }, GroupOptions::default());
     let (second, _) = queue.add_group("second", GroupOptions::default(), false).unwrap();
-    queue.restore(4, Some(50), stub(3).into(), PartyId::NOBODY, |_| true);
-    queue.restore(4, None, stub(5).into(), PartyId::NOBODY, |group| group == second);
-    queue.restore(4, None, stub(6).into(), PartyId::NOBODY, |_| true);
+    queue.restore(4, Some(50), stub(3).into(), TenantId::NOBODY, |_| true);
+    queue.restore(4, None, stub(5).into(), TenantId::NOBODY, |group| group == second);
+    queue.restore(4, None, stub(6).into(), TenantId::NOBODY, |_| true);
     queue.restore_attempts(second, Position(5), 1);
     queue.skip_to(Position(4));
     assert_eq!(queue.next_position(), Position(7));
     queue.skip_to(Position(9));
-    assert_eq!([first, second].map(|group| queue.group_figures(group).pending), [2, 3]);
+    assert_eq!([first, second].map(|group| queue.group_stats(group).pending), [2, 3]);
     let credit = Credit { messages: 9, is_adaptive: false, lease_ms: None };
     queue.attach(first, credit).unwrap();
     queue.attach(second, credit).unwrap();
@@ -177,11 +177,11 @@ fn an_earlier_incarnation_goes_on() {
 #[test]
 fn what_was_delivered_too_often_in_an_earlier_incarnation_goes_to_the_dead_letters() {
     let (mut queue, group) = grouped(Terms { deliveries_max: 3, ..TERMS }, GroupOptions::default());
-    queue.restore(4, None, stub(0).into(), PartyId::NOBODY, |_| true);
+    queue.restore(4, None, stub(0).into(), TenantId::NOBODY, |_| true);
     queue.restore_attempts(group, Position(0), 3);
     queue.attach(group, credit(9)).unwrap();
     queue.dispatch(0);
-    assert_eq!(fates(&mut queue), [(0, EndReason::Dead(Death::Deliveries))]);
+    assert_eq!(fates(&mut queue), [(0, EndReason::Dead(DeadLetterReason::Deliveries))]);
     check(&queue);
 }
 
@@ -190,11 +190,11 @@ fn what_was_delivered_too_often_in_an_earlier_incarnation_goes_to_the_dead_lette
 #[test]
 fn what_no_group_wants_is_not_put_back() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
-    queue.restore(4, None, stub(0).into(), PartyId::NOBODY, |_| false);
+    queue.restore(4, None, stub(0).into(), TenantId::NOBODY, |_| false);
     check(&queue);
     assert_eq!((queue.len(), queue.next_position()), (0, Position(1)));
     assert_eq!(fates(&mut queue), [(0, EndReason::Acked)]);
-    assert_eq!(queue.group_figures(group).pending, 0);
+    assert_eq!(queue.group_stats(group).pending, 0);
 }
 
 #[test]

@@ -120,7 +120,11 @@ fn a_window_that_is_answered_in_bursts_grows_over_a_long_link() {
         for round in 0..40 {
             let burst: Vec<LeaseId> = leases.by_ref().take(window.free() as usize).collect();
             for &lease in &burst {
-                window.lend(round * round_trip_ms, Loan { lease, position: 0, attempts: Attempts::default() }, false);
+                window.assign(
+                    round * round_trip_ms,
+                    Assignment { lease, position: 0, attempts: Attempts::default() },
+                    false,
+                );
             }
             for lease in burst {
                 window.answer((round + 1) * round_trip_ms, lease, Verdict::Ack);

@@ -19,7 +19,7 @@ mod waits;
 
 use std::{collections::BTreeMap, ops::DerefMut, task::Waker};
 
-use primer_core::{commit::Refused, shares::PartyId};
+use primer_core::{commit::Refused, shares::TenantId};
 
 pub use self::{
     connections::{BadFrames, LinkState, Target},
@@ -82,7 +82,7 @@ pub struct ReplyTo {
 /// User whose publishes have caused the outputs of a [`poll`](Endpoint::poll).
 pub trait Publisher {
     /// Returns the user.
-    fn party(&self) -> PartyId;
+    fn tenant(&self) -> TenantId;
     /// Lends the bytes that the user has added to the links.
     fn usage(&self) -> impl DerefMut<Target = Usage>;
 }
@@ -345,10 +345,10 @@ impl<W: Clone> Endpoint<W> {
 /// Messages and rows of the local node, and the waits for their answers.
 impl<W: Clone> Endpoint<W> {
     /// Sends a message to the nodes with subscribers.
-    pub fn publish(&mut self, forwarded: &Forwarded, reach: &Reach, party: PartyId) -> Receivers<W> {
+    pub fn publish(&mut self, forwarded: &Forwarded, reach: &Reach, tenant: TenantId) -> Receivers<W> {
         let message = &forwarded.message;
         let needs_answer = forwarded.qos > 0;
-        let weight = Weight { bytes: message.len(), party };
+        let weight = Weight { bytes: message.len(), tenant };
         match self.mesh.publish(message.topic(), reach, needs_answer, weight, forwarded) {
             sent if sent.is_empty() => Receivers::None,
             sent if needs_answer => self.await_answers(sent),

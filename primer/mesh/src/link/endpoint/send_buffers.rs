@@ -6,7 +6,7 @@ use std::{
     task::Waker,
 };
 
-use primer_core::shares::{PartyId, Shares};
+use primer_core::shares::{Shares, TenantId};
 
 use super::{NodeFrame, Publisher, content::Forwarded};
 use crate::{
@@ -60,7 +60,7 @@ impl Outflow {
         if let Some((publisher, (bytes, is_retained))) = publisher.zip(live)
             && self.load.defers(&mut publisher.usage(), connection, bytes, is_retained)
         {
-            return link.defer(frame, publisher.party(), bytes);
+            return link.defer(frame, publisher.tenant(), bytes);
         }
         let may_be_lost = frame.is_live() || matches!(frame, Frame::Rows(_) | Frame::Relay { .. });
         if may_be_lost && waiting_bytes > OUTGOING_BYTES_MAX {
@@ -125,19 +125,19 @@ struct Link {
 #[derive(Debug)]
 struct Deferred {
     frame: NodeFrame,
-    party: PartyId,
+    tenant: TenantId,
     bytes: usize,
 }
 
 impl Link {
-    /// Lets a message wait until the link is idle. Returns false if its party has no room left.
-    fn defer(&mut self, frame: NodeFrame, party: PartyId, bytes: usize) -> bool {
+    /// Lets a message wait until the link is idle. Returns false if its tenant has no room left.
+    fn defer(&mut self, frame: NodeFrame, tenant: TenantId, bytes: usize) -> bool {
         let free = OUTGOING_BYTES_MAX.saturating_sub(self.deferred_bytes);
-        let has_room = free > 0 && !self.deferred_shares.is_exceeded(party, free);
+        let has_room = free > 0 && !self.deferred_shares.is_exceeded(tenant, free);
         if has_room {
             self.deferred_bytes += bytes;
-            self.deferred_shares.add(party, bytes);
-            self.deferred.push_back(Deferred { frame, party, bytes });
+            self.deferred_shares.add(tenant, bytes);
+            self.deferred.push_back(Deferred { frame, tenant, bytes });
         }
         has_room
     }
@@ -145,9 +145,9 @@ impl Link {
     fn take(&mut self, clock_ms: u64, out: &mut Vec<u8>, bytes_max: usize) {
         if self.encoder.is_empty() {
             while self.encoder.len() + CHUNK_BYTES_MAX < bytes_max
-                && let Some(Deferred { frame, party, bytes }) = self.deferred.pop_front()
+                && let Some(Deferred { frame, tenant, bytes }) = self.deferred.pop_front()
             {
-                self.deferred_shares.remove(party, bytes);
+                self.deferred_shares.remove(tenant, bytes);
                 self.deferred_bytes -= bytes;
                 self.encoder.push(clock_ms, &frame);
             }

@@ -12,10 +12,10 @@ use crate::{
 };
 
 /// Publisher of the outputs that no user has caused.
-pub(super) const NOBODY: Option<&PartyId> = None;
+pub(super) const NOBODY: Option<&TenantId> = None;
 
-impl Publisher for PartyId {
-    fn party(&self) -> PartyId {
+impl Publisher for TenantId {
+    fn tenant(&self) -> TenantId {
         *self
     }
 
@@ -97,7 +97,7 @@ fn message() -> Forwarded {
 #[test]
 fn a_publisher_gets_the_answer_of_the_other_node_and_not_before() {
     let (mut a, mut b) = connected();
-    assert!(matches!(a.endpoint.publish(&message(), &Reach::default(), PartyId::default()), Receivers::Awaited(1)));
+    assert!(matches!(a.endpoint.publish(&message(), &Reach::default(), TenantId::default()), Receivers::Awaited(1)));
     talk(&mut a, &mut b);
     assert_eq!(a.ended(), []);
     b.endpoint.answer(&[(b.arrived[0].reply_to.unwrap(), Err(0x97))]);
@@ -108,7 +108,7 @@ fn a_publisher_gets_the_answer_of_the_other_node_and_not_before() {
 #[test]
 fn the_wait_for_a_silent_node_is_given_up_once_and_the_log_names_the_node() {
     let (mut a, _) = connected();
-    a.endpoint.publish(&message(), &Reach::default(), PartyId::default());
+    a.endpoint.publish(&message(), &Reach::default(), TenantId::default());
     for now_ms in (0..=2 * LOST_MS).step_by(MESH_TICK_MS as usize) {
         a.endpoint.handle_tick(now_ms);
     }

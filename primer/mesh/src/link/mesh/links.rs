@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
-use primer_core::shares::PartyId;
+use primer_core::shares::TenantId;
 
 use super::{
     output::{Event, Output},
-    peer::{Former, Incarnation, Path, Peer, Presence},
+    peer::{FormerPeer, Incarnation, Path, Peer, Presence},
     value::Value,
 };
 use crate::{
@@ -25,7 +25,7 @@ pub(super) struct Links<V, C> {
     pub(super) origin: Origin,
     pub(super) peers: BTreeMap<NodeId, Peer<C>>,
     /// Nodes that have left.
-    former: BTreeMap<NodeId, Former>,
+    former: BTreeMap<NodeId, FormerPeer>,
     /// Messages for share groups that have come back to this node.
     own: Outgoing<C>,
     /// Number of the last switch to another path.
@@ -58,7 +58,7 @@ impl<V, C: Clone> Links<V, C> {
     pub(super) fn remove_peer(&mut self, node: NodeId) -> Option<Outgoing<C>> {
         let peer = self.peers.remove(&node)?;
         let Incarnation { term, incoming, .. } = peer.incarnation;
-        self.former.insert(node, Former { last: peer.outgoing.last(), term, incoming });
+        self.former.insert(node, FormerPeer { last: peer.outgoing.last(), term, incoming });
         Some(peer.outgoing)
     }
 
@@ -208,13 +208,13 @@ impl<V, C: Clone> Links<V, C> {
         if to == self.origin.node { Some(&self.own) } else { self.peers.get(&to).map(|peer| &peer.outgoing) }
     }
 
-    pub(super) fn has_room(&self, node: NodeId, party: PartyId) -> bool {
-        self.outgoing(node).is_some_and(|outgoing| outgoing.has_room_for(party))
+    pub(super) fn has_room(&self, node: NodeId, tenant: TenantId) -> bool {
+        self.outgoing(node).is_some_and(|outgoing| outgoing.has_room_for(tenant))
     }
 
-    /// Returns true for a node that answers and has room for another message of a party.
-    pub(super) fn takes_more(&self, node: NodeId, party: PartyId) -> bool {
-        self.is_steady(node) && self.has_room(node, party)
+    /// Returns true for a node that answers and has room for another message of a tenant.
+    pub(super) fn takes_more(&self, node: NodeId, tenant: TenantId) -> bool {
+        self.is_steady(node) && self.has_room(node, tenant)
     }
 }
 

@@ -25,7 +25,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use primer_core::{
     scope::Scope,
-    shares::PartyId,
+    shares::TenantId,
     time::{ClusterTime, SteadyTime},
 };
 
@@ -65,8 +65,8 @@ use crate::{
 pub struct Weight {
     /// Length of the message in bytes.
     pub bytes: usize,
-    /// Party in whose share the bytes count.
-    pub party: PartyId,
+    /// Tenant in whose share the bytes count.
+    pub tenant: TenantId,
 }
 
 /// A node's view of its cluster.
@@ -337,7 +337,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let mut all = Vec::new();
         for (to, audience) in nodes {
             let topic = if audience.groups.is_empty() { Box::default() } else { topic.into() };
-            let parcel = Parcel { topic, party: weight.party, ..Parcel::new(weight.bytes, audience, content.clone()) };
+            let parcel =
+                Parcel { topic, tenant: weight.tenant, ..Parcel::new(weight.bytes, audience, content.clone()) };
             all.extend(router::forward(&mut self.links, &self.table, to, parcel));
         }
         all

@@ -92,7 +92,7 @@ pub struct Sent {
     /// The node.
     pub to: NodeId,
     /// Number of the message; `None` for a message that needs no answer, and if
-    /// [`OUTGOING_BYTES_MAX`](crate::limits::OUTGOING_BYTES_MAX) or the share of its party was reached, and the
+    /// [`OUTGOING_BYTES_MAX`](crate::limits::OUTGOING_BYTES_MAX) or the share of its tenant was reached, and the
     /// message was not sent.
     pub number: Option<u64>,
     /// True if the node is steady, so that the publisher has to wait for the answer. The host must store messages for

@@ -215,7 +215,7 @@ pub(super) enum Merge {
 
 /// State of a node that has left the cluster. If the node returns, neither end confuses old messages with new ones.
 #[derive(Debug, Default)]
-pub(super) struct Former {
+pub(super) struct FormerPeer {
     /// Number of the last message to the node.
     pub(super) last: u64,
     pub(super) term: u64,
@@ -224,7 +224,7 @@ pub(super) struct Former {
 
 impl<C: Clone> Peer<C> {
     /// Creates the state of a node.
-    pub(super) fn new(now_ms: u64, Former { last, term, incoming }: Former) -> Self {
+    pub(super) fn new(now_ms: u64, FormerPeer { last, term, incoming }: FormerPeer) -> Self {
         let long_ago_ms = now_ms.saturating_sub(LOST_MS);
         Self {
             sending: None,
@@ -346,7 +346,7 @@ mod tests {
 
     /// Returns true if a link counts as slow after ten round trips of this length.
     fn is_slow_after(round_trip_ms: u64) -> bool {
-        let mut peer = Peer::new(0, Former::default());
+        let mut peer = Peer::new(0, FormerPeer::default());
         peer.presence = Presence::Steady;
         for sent_ms in (0..10).map(|trip| trip * round_trip_ms) {
             // The last message has its answer, and the next one leaves.

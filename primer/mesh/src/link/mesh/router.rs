@@ -165,7 +165,7 @@ impl Router {
             let mut staying = Vec::new();
             for group in parcel.audience.groups.iter().cloned() {
                 let next = self.other_member(links, lost, &group, parcel);
-                match next.filter(|next| links.takes_more(*next, parcel.party)) {
+                match next.filter(|next| links.takes_more(*next, parcel.tenant)) {
                     Some(next) => detours.entry((next, parcel.refusal)).or_default().push(group),
                     None => staying.push(group),
                 }
@@ -208,7 +208,7 @@ impl Router {
             let next = self.other_member(links, by, &group, &parcel);
             // Nobody waits for a silent node, so a refusal would turn into an acknowledgement.
             match next.filter(|next| refusal.is_none() || links.is_steady(*next)) {
-                Some(next) if links.has_room(next, parcel.party) => {
+                Some(next) if links.has_room(next, parcel.tenant) => {
                     detours.entry((next, refusal)).or_default().push(group);
                 }
                 Some(_) => answer = answer.and(Err(QUOTA_EXCEEDED)),
@@ -233,7 +233,7 @@ impl Router {
         let is_new = |node: &NodeId| *node != from && !parcel.tried.contains(node);
         let all = || own.into_iter().chain(self.routes.members(group, topic)).filter(is_new);
         let absent = Some(links.origin.node).filter(|own| self.absent_members.wants(group, topic) && is_new(own));
-        all().chain(absent).find(|node| links.takes_more(*node, parcel.party)).or_else(|| all().next())
+        all().chain(absent).find(|node| links.takes_more(*node, parcel.tenant)).or_else(|| all().next())
     }
 }
 
@@ -292,7 +292,7 @@ fn copy_for<C: Clone>(audience: Audience, parcel: &Parcel<C>) -> Parcel<C> {
         topic: parcel.topic.clone(),
         tried: parcel.tried.clone(),
         refusal: parcel.refusal,
-        party: parcel.party,
+        tenant: parcel.tenant,
         ..fresh
     }
 }

@@ -18,11 +18,11 @@ fn log() -> LocalLog {
 }
 
 /// Lets the consumer ask at `now_ms`, and returns the round.
-fn pull(dispatching: &mut Dispatching<()>, now_ms: u64, verdicts: Vec<Verdict>) -> Round {
+fn pull(dispatcher: &mut GroupDispatcher<()>, now_ms: u64, verdicts: Vec<Verdict>) -> Round {
     let pull = Pull { consumer: CONSUMER, prefetch: 1, verdicts, ..Pull::default() };
-    dispatching.handle_pull(now_ms, pull, Credit { messages: 1, ..Credit::default() }, 0, ());
-    dispatching.offer(&(0, 0, Bytes::new()), Past::default(), |_| None);
-    dispatching.dispatch(now_ms, false)
+    dispatcher.handle_pull(now_ms, pull, Credit { messages: 1, ..Credit::default() }, 0, ());
+    dispatcher.offer(&(0, 0, Bytes::new()), Past::default(), |_| None);
+    dispatcher.dispatch(now_ms, false)
 }
 
 #[test]
@@ -31,27 +31,27 @@ fn the_head_commits_before_the_first_delivery_and_gathers_acknowledgements_for_a
     assert_eq!(log.group_entry("export"), Err(fault::NOT_NOW), "only the head dispatches");
     log.is_head = true;
     let entry = log.group_entry("export").unwrap();
-    let mut dispatching = Dispatching::at_head(&log, "export", entry.clone(), 1);
-    let round = pull(&mut dispatching, 0, Vec::new());
-    assert!(matches!(&round.keeping, Keeping::Commit(put) if put.expected == Some(entry)));
-    assert_eq!(dispatching.answer(0, round)[0].1.dispatches.len(), 1);
-    assert!(!dispatching.is_in_charge(&log), "the log has not taken the commit, so another dispatcher may have begun");
+    let mut dispatcher = GroupDispatcher::at_head(&log, "export", entry.clone(), 1);
+    let round = pull(&mut dispatcher, 0, Vec::new());
+    assert!(matches!(&round.save, ProgressSave::Commit(put) if put.expected == Some(entry)));
+    assert_eq!(dispatcher.answer(0, round)[0].1.dispatches.len(), 1);
+    assert!(!dispatcher.is_in_charge(&log), "the log has not taken the commit, so another dispatcher may have begun");
     let ack = Verdict::new(CONSUMER, 0, VerdictKind::Ack, None);
-    assert_eq!(pull(&mut dispatching, BEAT_MS - 1, vec![ack]).keeping, Keeping::Deferred);
-    assert!(matches!(dispatching.dispatch(BEAT_MS, false).keeping, Keeping::Commit(_)));
+    assert_eq!(pull(&mut dispatcher, BEAT_MS - 1, vec![ack]).save, ProgressSave::Deferred);
+    assert!(matches!(dispatcher.dispatch(BEAT_MS, false).save, ProgressSave::Commit(_)));
 }
 
 #[test]
 fn a_replica_dispatches_only_in_an_outage_and_marks_its_records_as_doubtful() {
     let mut log = log();
-    let begin = |log: &mut LocalLog| Dispatching::provisional(0, log, "export", &Progress::default(), || 1);
+    let begin = |log: &mut LocalLog| GroupDispatcher::provisional(0, log, "export", &Progress::default(), || 1);
     assert!(begin(&mut log).is_none());
     log.blocked_from_ms = Some(0);
-    let mut dispatching = begin(&mut log).unwrap();
-    let round = pull(&mut dispatching, 0, Vec::new());
-    assert_eq!(round.keeping, Keeping::Kept);
-    assert!(dispatching.answer(0, round)[0].1.dispatches[0].is_doubtful);
-    assert_eq!(dispatching.wanted(0, &log, false), Some(Source::Outbox(1)));
+    let mut dispatcher = begin(&mut log).unwrap();
+    let round = pull(&mut dispatcher, 0, Vec::new());
+    assert_eq!(round.save, ProgressSave::Kept);
+    assert!(dispatcher.answer(0, round)[0].1.dispatches[0].is_doubtful);
+    assert_eq!(dispatcher.wanted(0, &log, false), Some(Source::Outbox(1)));
     log.committed.offset += 1;
-    assert_eq!(dispatching.wanted(0, &log, false), None, "the new record of the log has to come first");
+    assert_eq!(dispatcher.wanted(0, &log, false), None, "the new record of the log has to come first");
 }

@@ -23,8 +23,8 @@ fn dispatch(dispatcher: &mut Dispatcher<u64>, consumer: u64, prefetch: u32) -> V
     dispatcher.dispatch(0, &[consumer]).0.concat().into_iter().map(|dispatched| dispatched.record).collect()
 }
 
-fn dead(dispatcher: &Dispatcher<u64>) -> Vec<(u64, Death, u32)> {
-    dispatcher.dead().map(|(record, death, failed)| (*record, death.clone(), failed)).collect()
+fn dead(dispatcher: &Dispatcher<u64>) -> Vec<(u64, DeadRecordReason, u32)> {
+    dispatcher.dead().map(|(record, cause, failed)| (*record, cause.clone(), failed)).collect()
 }
 
 proptest! {
@@ -87,7 +87,7 @@ fn a_record_that_crashes_its_consumers_dies_alone() {
         dispatcher.expire(CONSUMER_SILENT_MS, CONSUMER_SILENT_MS);
         crashes += 1;
         if dispatcher.dead().next().is_some() {
-            assert_eq!((crashes, dead(&dispatcher)), (4, vec![(0, Death::Deliveries, 3)]));
+            assert_eq!((crashes, dead(&dispatcher)), (4, vec![(0, DeadRecordReason::Deliveries, 3)]));
             assert_eq!(dispatch(&mut dispatcher, 2, 10), [1]);
             return;
         }

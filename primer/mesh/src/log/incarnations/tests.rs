@@ -21,8 +21,11 @@ fn other(incarnation: Incarnation, previous_start: u64, start: u64) -> ObservedM
 
 fn look(incarnations: &mut Incarnations, others: &[ObservedMember]) -> Reach {
     let members = [&[member(1, true, None)], others].concat();
-    incarnations
-        .look(0, Some(Surroundings { absent: &[], members: &members, is_ready: true, voters_max: 3 }), |_| false)
+    incarnations.look(
+        0,
+        Some(ClusterSnapshot { absent: &[], members: &members, is_ready: true, voters_max: 3 }),
+        |_| false,
+    )
 }
 
 #[test]
@@ -58,7 +61,7 @@ fn a_new_member_is_expected_until_it_tells_its_incarnation_or_counts_as_lost() {
     let mut incarnations = incarnations();
     let mut expects = |now_ms, newcomer| {
         let members = [member(1, true, None), newcomer];
-        let cluster = Surroundings { absent: &[], members: &members, is_ready: true, voters_max: 3 };
+        let cluster = ClusterSnapshot { absent: &[], members: &members, is_ready: true, voters_max: 3 };
         incarnations.look(now_ms, Some(cluster), |_| false).view.expects_peer
     };
     assert!(expects(60_000, member(2, true, None)));

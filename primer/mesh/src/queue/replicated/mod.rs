@@ -26,7 +26,7 @@ use std::{
 use primer_core::{
     commit::Refused,
     queue::{
-        ConsumerId, Content, Credit, EndReason, Event, GroupFigures, GroupId, GroupOptions, LeaseId, Left, Mode,
+        ConsumerId, Content, Credit, EndReason, Event, GroupId, GroupOptions, GroupStats, LeaseId, Left, Mode,
         Occupancy, Overflow, Position, Queue, Receipt, Role, Stub, Verdict, is_among,
     },
     time::ClusterTime,
@@ -39,7 +39,7 @@ pub use self::{
 };
 use super::{
     Changes, Leadership, Lookup, QueueReplica, Summary,
-    wire::{self, Figures, FinishedId, Message as _, Part, QueueMessage, VerdictKind},
+    wire::{self, FinishedId, Message as _, Part, QueueMessage, QueueStats, VerdictKind},
 };
 use crate::{
     copies::{
@@ -398,7 +398,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         if !self.reaches_holder(membership) && !self.replica.has_backlog_within_reach() {
             return Route::OutOfReach;
         }
-        let has_all = self.is_holder() && self.replica.outline().is_none() && !self.replica.is_behind();
+        let has_all = self.is_holder() && self.replica.inventory().is_none() && !self.replica.is_behind();
         let leader = self.replica.summary().leader.holder().filter(|leader| *leader != self.view.own);
         leader.map_or(Route::Here, |node| Route::Leader { node, has_all })
     }
@@ -416,7 +416,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Returns true while consumers hold messages that the local node has dispatched, or messages move to another
     /// queue.
     fn has_leases(&self, queue: &Queue<C>) -> bool {
-        !self.moving.is_empty() || queue.groups().any(|(group, ..)| queue.group_figures(group).leased > 0)
+        !self.moving.is_empty() || queue.groups().any(|(group, ..)| queue.group_stats(group).leased > 0)
     }
 
     fn is_token_holder(&self) -> bool {
@@ -1028,23 +1028,23 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 }
 
-/// Figures of the queue, from its leader to the nodes that do not hold all messages.
+/// Statistics of the queue, from its leader to the nodes that do not hold all messages.
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
-    /// Gives the replica the figures for its next updates.
-    pub fn share_figures(&mut self, queue: &Queue<C>) {
-        self.replica.update_figures(|| figures_of(queue), is_nearly_full(queue));
+    /// Gives the replica the statistics for its next updates.
+    pub fn share_stats(&mut self, queue: &Queue<C>) {
+        self.replica.update_stats(|| stats_of(queue), is_nearly_full(queue));
     }
 
     /// Lets the messages of the leader count against the local watermarks.
     pub fn adopt_occupancy(&self, queue: &mut Queue<C>) {
-        let occupancy = |one: &Figures| Occupancy { messages: one.messages.into(), bytes: one.bytes.into() };
-        queue.set_occupancy_at_leader(self.figures_at_leader().map(occupancy));
+        let occupancy = |one: &QueueStats| Occupancy { messages: one.messages.into(), bytes: one.bytes.into() };
+        queue.set_occupancy_at_leader(self.stats_at_leader().map(occupancy));
     }
 
-    /// Returns the figures of the leader; `None` if the local node has all messages.
+    /// Returns the statistics of the leader; `None` if the local node has all messages.
     #[must_use]
-    pub fn figures_at_leader(&self) -> Option<&Figures> {
-        Some(&self.replica.outline()?.figures)
+    pub fn stats_at_leader(&self) -> Option<&QueueStats> {
+        Some(&self.replica.inventory()?.stats)
     }
 
     /// Returns true if the number of messages rests on the word of a holder.
@@ -1188,14 +1188,14 @@ fn has_at_most_once_group<C: Replicable>(queue: &Queue<C>) -> bool {
     queue.groups().any(|(.., options)| options.mode == Mode::AtMostOnce)
 }
 
-fn figures_of<C: Replicable>(queue: &Queue<C>) -> Figures {
+fn stats_of<C: Replicable>(queue: &Queue<C>) -> QueueStats {
     let groups = queue.groups().map(|(group, name, _)| {
-        let GroupFigures { pending, leased, waiting, .. } = queue.group_figures(group);
-        let figures = wire::GroupFigures { pending: pending as u64, leased: leased as u64, waiting: waiting as u64 };
-        (name.to_owned(), figures)
+        let GroupStats { pending, leased, waiting, .. } = queue.group_stats(group);
+        let stats = wire::GroupStats { pending: pending as u64, leased: leased as u64, waiting: waiting as u64 };
+        (name.to_owned(), stats)
     });
     let Occupancy { messages, bytes } = queue.occupancy();
-    Figures {
+    QueueStats {
         messages: messages.into(),
         bytes: bytes.into(),
         oldest_unix_ms: queue.first_item().map(C::published_unix_ms),
@@ -1203,7 +1203,7 @@ fn figures_of<C: Replicable>(queue: &Queue<C>) -> Figures {
     }
 }
 
-/// Returns true if other nodes may soon have to refuse messages, so that old figures would not do.
+/// Returns true if other nodes may soon have to refuse messages, so that old statistics would not do.
 fn is_nearly_full<C: Content>(queue: &Queue<C>) -> bool {
     let terms = queue.terms();
     let is_near = |used: u64, watermark: u64| used >= watermark - watermark / 4;

@@ -1,15 +1,15 @@
-//! Figures of a queue, from its leader to the nodes that do not hold all messages.
+//! Statistics of a queue, from its leader to the nodes that do not hold all messages.
 
-use primer_core::queue::GroupFigures;
+use primer_core::queue::GroupStats;
 
-use crate::queue::wire::{self, Figures};
+use crate::queue::wire::{self, QueueStats};
 
-impl Figures {
-    /// Returns the figures of a group in the whole cluster. `here` are those of the local queue.
+impl QueueStats {
+    /// Returns the statistics of a group in the whole cluster. `here` are those of the local queue.
     #[must_use]
-    pub fn of_group(&self, name: &str, here: GroupFigures) -> GroupFigures {
-        let Some(&wire::GroupFigures { pending, leased, waiting }) = self.groups.get(name) else { return here };
-        GroupFigures { pending: count(pending), leased: count(leased), waiting: count(waiting), ..here }
+    pub fn of_group(&self, name: &str, here: GroupStats) -> GroupStats {
+        let Some(&wire::GroupStats { pending, leased, waiting }) = self.groups.get(name) else { return here };
+        GroupStats { pending: count(pending), leased: count(leased), waiting: count(waiting), ..here }
     }
 }
 

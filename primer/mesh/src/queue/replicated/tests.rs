@@ -3,7 +3,7 @@
 use primer_core::{
     message::NEVER_MS,
     queue::{Event, Overflow, Position, Pushed, Terms},
-    shares::PartyId,
+    shares::TenantId,
     time::SteadyTime,
 };
 
@@ -31,8 +31,8 @@ impl Content for Order {
         None
     }
 
-    fn party(&self) -> PartyId {
-        PartyId::default()
+    fn tenant(&self) -> TenantId {
+        TenantId::default()
     }
 
     fn is_void(&self) -> bool {

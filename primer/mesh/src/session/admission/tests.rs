@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     limits::PARKING_DISTANCE,
-    session::{Candidate, MessageIdSet, Replica, View},
+    session::{Candidate, MessageIdSet, SessionReplica, View},
 };
 
 const OWN: NodeId = NodeId(1);
@@ -11,15 +11,15 @@ const OTHER: NodeId = NodeId(2);
 const FAILED: Refused = Refused::DiskFailed;
 
 fn arrival(number: u64, is_first: bool) -> Arrival {
-    let supply = Supply::Published { is_merging: false };
-    Arrival { message_id: MessageId { writer: 9, number }, supply, is_first }
+    let path = DeliveryPath::Published { is_merging: false };
+    Arrival { message_id: MessageId { writer: 9, number }, path, is_first }
 }
 
 /// Returns the replica at the leader of a session. The disk of the leader has failed.
-fn at_failed_leader() -> (Replica, View) {
+fn at_failed_leader() -> (SessionReplica, View) {
     let candidate = |node| Candidate { node, is_unwritable: node == OWN, ..Candidate::default() };
     let view = View { own: OWN, nodes: vec![candidate(OWN), candidate(OTHER)], copies: 2, ..View::default() };
-    let mut replica = Replica::new(1, MessageIdSet::default());
+    let mut replica = SessionReplica::new(1, MessageIdSet::default());
     replica.place(&view, "pump", OWN);
     (replica, view)
 }

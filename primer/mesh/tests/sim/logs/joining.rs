@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use primer_core::time::ClusterTime;
 use primer_mesh::log::{
     LogNode, LogPeer, LogView,
-    wire::{Incarnation, Standing},
+    wire::{HardState, Incarnation},
 };
 
 const FIRST: Incarnation = 1;
@@ -54,7 +54,7 @@ fn the_older_directory_wins_if_its_node_is_still_expected() {
 
 /// Lets three nodes meet. For the first second they have `early_view`, and the first node is silent.
 fn assert_the_slow_first_node_wins(early_view: &LogView) {
-    let start = |incarnation| (incarnation, LogNode::new(0, incarnation, 1, Standing::default(), BTreeMap::new()));
+    let start = |incarnation| (incarnation, LogNode::new(0, incarnation, 1, HardState::default(), BTreeMap::new()));
     let mut nodes = BTreeMap::from([FIRST, SECOND, WITNESS].map(start));
     for (incarnation, founded_ms) in [(FIRST, 1_000), (SECOND, 2_000)] {
         nodes.get_mut(&incarnation).expect("a node").found(0, ClusterTime::from_ms(founded_ms));

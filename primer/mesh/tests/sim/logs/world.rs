@@ -8,7 +8,7 @@ use primer_mesh::{
     log::{
         Admitted, Amendment, Entries, LogNode, LogPeer, LogView, StoredReplica, Writes,
         wire::{
-            Append, Batch, Bytes, ClosedRange, Directory, Incarnation, Layout, Packet, Rank, Standing, Submission,
+            Append, Batch, Bytes, ClosedRange, Directory, HardState, Incarnation, Layout, Packet, Rank, Submission,
             Voter,
         },
     },
@@ -27,7 +27,7 @@ const END_MS: u64 = 90_000;
 struct Host {
     peer: LogPeer,
     machine: Option<LogNode>,
-    standing: Standing,
+    hard_state: HardState,
     stored: StoredReplica,
     /// Client and number of each request that waits for its commit.
     waiting: Vec<(usize, u64, Admitted)>,
@@ -70,10 +70,10 @@ impl World {
             ..Layout::default()
         };
         let decided = Directory { logs: vec![layout], ..Directory::founded(1, ClusterTime::ZERO) };
-        let standing = Standing { voter: Voter { decided, ..Voter::default() }, orphans: Vec::new() };
+        let hard_state = HardState { voter: Voter { decided, ..Voter::default() }, orphans: Vec::new() };
         let host = |incarnation| Host {
             peer: LogPeer { incarnation, ..LogPeer::default() },
-            standing: standing.clone(),
+            hard_state: hard_state.clone(),
             ..Host::default()
         };
         let hosts = (1..=3 + random.below(3)).map(host).collect();
@@ -161,14 +161,14 @@ impl World {
     /// others.
     fn may_lose(&self, incarnation: Incarnation) -> bool {
         let is_shared = |all: &Vec<Incarnation>| *all != [incarnation];
-        let mut known = self.hosts.iter().map(|host| &host.standing.voter.decided);
+        let mut known = self.hosts.iter().map(|host| &host.hard_state.voter.decided);
         self.ended.is_empty()
             && known.all(|directory| directory.voters.len() > 1)
             && self.directories.values().all(|directory| is_shared(&directory.logs[0].chain))
             && self
                 .hosts
                 .iter()
-                .flat_map(|host| &host.standing.voter.accepted)
+                .flat_map(|host| &host.hard_state.voter.accepted)
                 .all(|directory| is_shared(&directory.logs[0].chain))
             && self.network.iter().all(|(.., packet)| packet.votes.is_empty())
     }
@@ -190,14 +190,14 @@ impl World {
         }
         let StoredReplica { batches, checkpoint, .. } = self.hosts[at].stored.clone();
         batches.iter().filter(|batch| batch.end.index <= checkpoint.committed.index).for_each(|batch| self.read(batch));
-        let Host { peer, standing, stored, waiting, .. } = &mut self.hosts[at];
+        let Host { peer, hard_state, stored, waiting, .. } = &mut self.hosts[at];
         peer.start += 1;
         waiting.clear();
         LogNode::new(
             self.now_ms,
             peer.incarnation,
             peer.start,
-            standing.clone(),
+            hard_state.clone(),
             BTreeMap::from([(LOG, stored.clone())]),
         )
     }
@@ -237,7 +237,7 @@ impl World {
         self.close_wrongly(own, &mut machine);
         machine.decide(now_ms);
         let mut writes = machine.take_writes();
-        if self.fails_once_in(if writes.standing.is_none() && writes.replicas.is_empty() { 1_000 } else { 40 }) {
+        if self.fails_once_in(if writes.hard_state.is_none() && writes.replicas.is_empty() { 1_000 } else { 40 }) {
             self.faults += 1;
             if self.is(Mutant::SendBeforeSync) {
                 self.send(own, machine.send(now_ms));
@@ -297,8 +297,8 @@ impl World {
             stored.batches.retain(|batch| batch.end.index <= last);
             stored.batches.extend(write.batches);
         }
-        if let Some(standing) = writes.standing {
-            let decided = &standing.voter.decided;
+        if let Some(hard_state) = writes.hard_state {
+            let decided = &hard_state.voter.decided;
             if !decided.voters.is_empty() {
                 assert_eq!(
                     self.directories.entry(decided.rank).or_insert_with(|| decided.clone()),
@@ -307,7 +307,7 @@ impl World {
                     self.seed
                 );
             }
-            self.hosts[at].standing = standing;
+            self.hosts[at].hard_state = hard_state;
         }
     }
 

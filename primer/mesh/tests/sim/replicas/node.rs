@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use primer_mesh::{
     id::NodeId,
-    session::{MessageId, MessageIdSet, Replica, Supply, View},
+    session::{DeliveryPath, MessageId, MessageIdSet, SessionReplica, View},
 };
 
 /// Message: the node of its publisher, and its number among all messages.
@@ -20,7 +20,7 @@ pub(super) struct Stored {
 pub(super) struct Node {
     pub(super) is_up: bool,
     pub(super) term: u64,
-    pub(super) replica: Replica,
+    pub(super) replica: SessionReplica,
     pub(super) view: View,
     /// Number of the latest known claim, and its node.
     pub(super) claim: (u64, usize),
@@ -33,7 +33,7 @@ impl Node {
     pub(super) fn start(at: usize, writer: u64, claim: (u64, usize), disk: Stored) -> Self {
         let mut done = MessageIdSet::default();
         disk.done.values().for_each(|some| done.add(some));
-        let mut replica = Replica::new(writer, done);
+        let mut replica = SessionReplica::new(writer, done);
         let mut memory = disk.clone();
         memory.queue.retain(|position, (message_id, _)| replica.insert(*position, *message_id));
         let next = memory.queue.keys().last().map_or(0, |last| last + 1);
@@ -49,8 +49,8 @@ impl Node {
         self.replica.place(&self.view, "session", NodeId(self.claim.1 as u64));
     }
 
-    pub(super) fn hold(&mut self, now_ms: u64, message: (MessageId, Content), supply: Supply) {
-        let Some(position) = self.replica.admit(now_ms, message.0, supply, self.next) else { return };
+    pub(super) fn hold(&mut self, now_ms: u64, message: (MessageId, Content), path: DeliveryPath) {
+        let Some(position) = self.replica.admit(now_ms, message.0, path, self.next) else { return };
         self.next = self.next.max(position + 1);
         assert!(self.replica.insert(position, message.0));
         self.memory.queue.insert(position, message);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use primer_mesh::{
     id::NodeId,
     session::{
-        Candidate, MessageId, Purpose, Report, Supply,
+        Candidate, DeliveryPath, MessageId, Purpose, Report,
         admission::{Addressed, UnderReplicated},
     },
 };
@@ -49,7 +49,7 @@ impl Faults {
 
 #[derive(Debug)]
 enum Frame {
-    Copy { message: (MessageId, Content), supply: Supply, is_first: bool, placement: u32 },
+    Copy { message: (MessageId, Content), path: DeliveryPath, is_first: bool, placement: u32 },
     Held(Content),
     Report(Report),
     Claim((u64, usize)),
@@ -270,7 +270,7 @@ impl World {
         let silent: Vec<_> = self.unanswered.iter().filter(is_silent).map(|(key, value)| (*key, *value)).collect();
         for ((content, to), (message_id, is_first)) in silent {
             if self.mutant != Some(Mutant::NeverStandsIn) {
-                self.hold(at, (message_id, content), Supply::Repaired, is_first);
+                self.hold(at, (message_id, content), DeliveryPath::Repaired, is_first);
                 self.nodes[at].replica.offer(self.now_ms);
             }
             self.answer(content, to);
@@ -288,15 +288,15 @@ impl World {
         self.writers.insert(content, message_id.writer);
         self.unanswered.insert((content, at), (message_id, false));
         // The host's guess may be wrong either way.
-        let supply = Supply::Published { is_merging: self.seed.is_multiple_of(2) };
+        let path = DeliveryPath::Published { is_merging: self.seed.is_multiple_of(2) };
         for holder in holders {
             let to = holder.0 as usize;
             let is_first = first == Some(holder);
             if to == at {
-                self.hold(at, (message_id, content), supply, is_first);
+                self.hold(at, (message_id, content), path, is_first);
                 continue;
             }
-            self.send(at, to, Frame::Copy { message: (message_id, content), supply, is_first, placement });
+            self.send(at, to, Frame::Copy { message: (message_id, content), path, is_first, placement });
             if is_first || self.mutant != Some(Mutant::AcknowledgesBeforeFollower) {
                 self.unanswered.insert((content, to), (message_id, is_first));
             }
@@ -311,8 +311,8 @@ impl World {
         }
     }
 
-    fn hold(&mut self, at: usize, message: (MessageId, Content), supply: Supply, is_first: bool) {
-        self.nodes[at].hold(self.now_ms, message, supply);
+    fn hold(&mut self, at: usize, message: (MessageId, Content), path: DeliveryPath, is_first: bool) {
+        self.nodes[at].hold(self.now_ms, message, path);
         if is_first && self.mutant != Some(Mutant::AcknowledgesBeforeDisk) {
             self.nodes[at].sync();
         }
@@ -377,14 +377,14 @@ impl World {
         }
         let node = &mut self.nodes[at];
         match frame {
-            Frame::Copy { message, supply, is_first, placement } => {
-                if supply.is_new() {
+            Frame::Copy { message, path, is_first, placement } => {
+                if path.is_new() {
                     if self.mutant != Some(Mutant::IgnoresPlacement) {
                         node.replica.check_placement(self.now_ms, placement);
                     }
                     self.send(at, from, Frame::Held(message.1));
                 }
-                self.hold(at, message, supply, is_first);
+                self.hold(at, message, path, is_first);
             }
             Frame::Held(content) => self.answer(content, from),
             Frame::Claim(claim) => {
@@ -415,7 +415,7 @@ impl World {
         if report.purpose == Purpose::Fetch {
             let copy = |(position, _)| Frame::Copy {
                 message: node.memory.queue[&position],
-                supply: Supply::Repaired,
+                path: DeliveryPath::Repaired,
                 is_first: false,
                 placement: 0,
             };

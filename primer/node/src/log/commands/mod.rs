@@ -24,8 +24,8 @@ use super::{
 };
 use crate::{
     commands::{
-        Call, Caller, CommandError, Router,
-        page::{Filling, MESSAGES_DEFAULT, PAGE_MAX, within},
+        Caller, CommandContext, CommandError, Router,
+        page::{MESSAGES_DEFAULT, PAGE_MAX, PageBuilder, within},
     },
     definition::Definition,
     log::host::LogHost,
@@ -57,23 +57,23 @@ impl From<LogError> for CommandError {
 
 pub(crate) fn router(host: Handle<LogHost>) -> Router<Handle<LogHost>> {
     Router::new(move || Some(host.handle()))
-        .on_call(list)
+        .on_with_context(list)
         .on(get)
         .on(create)
         .on(update)
         .on(delete)
         .on(append)
-        .on_call(read)
-        .on_call(read_last)
+        .on_with_context(read)
+        .on_with_context(read_last)
         .on(trim)
         .on(reset_group)
         .on(remove_group)
         .on(force_close)
 }
 
-async fn list(host: Handle<LogHost>, request: ListLogs, call: Call) -> Outcome<LogList> {
+async fn list(host: Handle<LogHost>, request: ListLogs, context: CommandContext) -> Outcome<LogList> {
     let after = request.after.unwrap_or_default();
-    let mut page = Filling::new(call.room);
+    let mut page = PageBuilder::new(context.room);
     for known in host.log_infos().into_iter().filter(|known| known.name > after) {
         let Ok(log) = info(&host, &known.name).await else { continue }; // just deleted
         if !page.add(log) {
@@ -170,7 +170,7 @@ async fn append(host: Handle<LogHost>, request: AppendRecords) -> Outcome<Append
 
 /// Records for the answer to one command.
 struct Shown {
-    page: Filling<LogRecord>,
+    page: PageBuilder<LogRecord>,
     /// Number of records that the caller may not read.
     hidden: u64,
     records_max: usize,
@@ -179,13 +179,13 @@ struct Shown {
 }
 
 impl Shown {
-    fn new(records_max: Option<usize>, payload_max: Option<usize>, call: Call) -> Result<Self, String> {
+    fn new(records_max: Option<usize>, payload_max: Option<usize>, context: CommandContext) -> Result<Self, String> {
         Ok(Self {
-            page: Filling::new(call.room),
+            page: PageBuilder::new(context.room),
             hidden: 0,
             records_max: within("max", records_max, MESSAGES_DEFAULT, 1..=PAGE_MAX)?,
             payload_max: within("payload_max", payload_max, usize::MAX, 1..=usize::MAX)?,
-            caller: call.caller,
+            caller: context.caller,
         })
     }
 
@@ -200,11 +200,11 @@ impl Shown {
 }
 
 /// With a filter, a page can be empty before the end, because no command searches for longer than [`SEARCH`].
-async fn read(host: Handle<LogHost>, request: ReadRecords, call: Call) -> Outcome<LogRecords> {
+async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandContext) -> Outcome<LogRecords> {
     let log = filtered(&host, &request.name, request.topic.as_deref())?;
     let from = request.from.map_or(Ok(Start::Earliest), |from| from.start("from"))?;
     let to = request.to.map_or(Ok(Start::Latest), |to| to.start("to"))?;
-    let mut shown = Shown::new(request.max, request.payload_max, call)?;
+    let mut shown = Shown::new(request.max, request.payload_max, context)?;
     let token = request.provisional;
     let log = &if token.is_some() { log.provisional() } else { log };
     let shared = log.logs().find(log.name()).await?;
@@ -265,10 +265,10 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, call: Call) -> Outcom
     Ok(LogRecords { name: request.name, records: page.items, next, end, skipped, hidden, has_provisional, provisional })
 }
 
-async fn read_last(host: Handle<LogHost>, request: ReadLastRecords, call: Call) -> Outcome<LastRecords> {
+async fn read_last(host: Handle<LogHost>, request: ReadLastRecords, context: CommandContext) -> Outcome<LastRecords> {
     let ReadLastRecords { name, topic, mut after, max, payload_max } = request;
     let log = filtered(&host, &name, topic.as_deref())?;
-    let mut shown = Shown::new(max, payload_max, call)?;
+    let mut shown = Shown::new(max, payload_max, context)?;
     // The first search in a large log takes longer than a client waits. The next command continues it.
     let found = timeout(SEARCH, log.last_records(after.as_deref(), shown.records_max)).await.ok().transpose()?;
     let is_complete = found.as_ref().is_some_and(Vec::is_empty);

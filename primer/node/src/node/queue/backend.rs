@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use primer_core::{commit::Refused, message::Message as Stored, queue::Mode, shares::PartyId};
+use primer_core::{commit::Refused, message::Message as Stored, queue::Mode, shares::TenantId};
 
 use super::Queue;
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     queue::{
         Group, QueueError,
         deferred::{Deferral, Unwritten},
-        push::{Offered, Offering},
+        push::{OfferOptions, Offered},
         shared_queue::{Offer, Taken},
         state::QueueState,
     },
@@ -30,9 +30,9 @@ impl QueueBackend<'_> {
     /// Like [`group`](Queue::group), for a frontend whose user may create only a share of the groups.
     ///
     /// # Errors
-    /// Fails if the name is invalid, or if the queue or the party has too many groups.
-    pub fn group_for(self, name: &str, party: PartyId) -> Result<Group, QueueError> {
-        Group::open(&self.queue.node.parts.queues, &self.queue.shared_queue, name, None, false, party)
+    /// Fails if the name is invalid, or if the queue or the tenant has too many groups.
+    pub fn group_for(self, name: &str, tenant: TenantId) -> Result<Group, QueueError> {
+        Group::open(&self.queue.node.parts.queues, &self.queue.shared_queue, name, None, false, tenant)
     }
 
     /// Returns the confirmation that all reachable nodes know the groups, the pause and the finished messages of the
@@ -53,11 +53,11 @@ impl QueueBackend<'_> {
             && self.queue.shared_queue.is_begun.swap(false, Ordering::Relaxed)
     }
 
-    /// Charges the queue to the party that created it, for as long as the queue exists. Each such queue holds a clone
-    /// of `party`.
-    pub fn begun_by(self, party: &Arc<Budget>) {
+    /// Charges the queue to the tenant that created it, for as long as the queue exists. Each such queue holds a clone
+    /// of `tenant`.
+    pub fn begun_by(self, tenant: &Arc<Budget>) {
         self.queue.shared_queue.with(&self.queue.node.parts.queues, |state, _| {
-            state.begun_by = Some((Arc::clone(party), Charge::default()));
+            state.begun_by = Some((Arc::clone(tenant), Charge::default()));
         });
     }
 
@@ -73,7 +73,7 @@ impl QueueBackend<'_> {
     ///
     /// # Errors
     /// Fails if the queue refuses the message. Nothing was added.
-    pub fn offer(self, message: &Stored, how: Offering<'_>) -> Result<Offered, Refused> {
+    pub fn offer(self, message: &Stored, how: OfferOptions<'_>) -> Result<Offered, Refused> {
         let queues = &self.queue.node.parts.queues;
         self.queue.shared_queue.with(queues, |state, now_ms| {
             self.offer_locked(state, now_ms, queues.services.clock.unix_ms(), message.compact(), how)
@@ -83,7 +83,7 @@ impl QueueBackend<'_> {
     /// Calls [`offer`](Self::offer) for each message, but locks only once.
     pub fn offer_all<'h>(
         self,
-        messages: impl ExactSizeIterator<Item = (Stored, Offering<'h>)>,
+        messages: impl ExactSizeIterator<Item = (Stored, OfferOptions<'h>)>,
     ) -> Vec<Result<Offered, Refused>> {
         let mut results = Vec::with_capacity(messages.len());
         self.queue.shared_queue.with_each(
@@ -102,9 +102,9 @@ impl QueueBackend<'_> {
         now_ms: u64,
         unix_ms: u64,
         message: Stored,
-        how: Offering<'_>,
+        how: OfferOptions<'_>,
     ) -> Result<Offered, Refused> {
-        let Offering {
+        let OfferOptions {
             publisher,
             user,
             sent,
@@ -228,15 +228,15 @@ impl QueueBackend<'_> {
             return Ok(());
         }
         let queues = &self.queue.node.parts.queues;
-        let party = PartyId::of_user(user);
+        let tenant = TenantId::of_user(user);
         let messages = lens.len();
         let cost = lens.map(crate::message::item::cost).sum();
         self.queue.shared_queue.with(queues, |state, now_ms| {
-            state.check_memory(queues, party, cost)?;
-            if let Some(journal) = queues.services.journal().filter(|_| state.kept.is_some()) {
-                journal.admits_kept(&queues.services.budget)?;
+            state.check_memory(queues, tenant, cost)?;
+            if let Some(storage) = queues.services.storage().filter(|_| state.kept.is_some()) {
+                storage.admits_kept(&queues.services.budget)?;
             }
-            if state.machine.admits(now_ms, party, messages, cost) {
+            if state.machine.admits(now_ms, tenant, messages, cost) {
                 return Ok(());
             }
             if messages == 1 {

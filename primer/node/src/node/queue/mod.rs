@@ -14,8 +14,8 @@ use std::{
 
 use primer_core::{
     limits::PEEK_MAX,
-    queue::{Counts, GroupOptions, Left, Peeked, Position, Standing, name},
-    shares::PartyId,
+    queue::{Counts, DeliveryState, GroupOptions, Left, Peeked, Position, name},
+    shares::TenantId,
 };
 use primer_mesh::{
     limits::WINDOW_BYTES_MAX,
@@ -52,7 +52,7 @@ use crate::{
         request_reply::CallError,
         shared_queue::SharedQueue,
     },
-    store::{CommitId, Draft, Move, Whereabouts},
+    store::{CommitId, Draft, Location, Move},
 };
 
 /// Maximum number of messages examined per page.
@@ -86,7 +86,7 @@ pub struct Queue {
     shared_queue: Arc<SharedQueue>,
 }
 
-/// State and figures of a queue.
+/// State and statistics of a queue.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -171,14 +171,14 @@ impl Queue {
         Ok(())
     }
 
-    /// Returns the state and figures of the queue.
+    /// Returns the state and statistics of the queue.
     #[must_use]
     pub fn info(&self) -> QueueInfo {
         let state = self.shared_queue.state.lock();
         let groups = state.machine.groups().map(|(group, name, options)| GroupInfo {
             name: name.to_owned(),
             options,
-            figures: state.group_figures(name, state.machine.group_figures(group)),
+            stats: state.group_stats(name, state.machine.group_stats(group)),
         });
         QueueInfo {
             name: Arc::clone(&self.shared_queue.name),
@@ -206,7 +206,7 @@ impl Queue {
     /// # Errors
     /// Fails if the name is invalid or the queue has too many groups.
     pub fn group(&self, name: &str) -> Result<Group, QueueError> {
-        Group::open(&self.node.parts.queues, &self.shared_queue, name, None, false, PartyId::NOBODY)
+        Group::open(&self.node.parts.queues, &self.shared_queue, name, None, false, TenantId::NOBODY)
     }
 
     /// Returns the group with this name, like [`group`](Self::group), but creates a missing group with these options.
@@ -216,7 +216,7 @@ impl Queue {
     /// # Errors
     /// Fails if the name is invalid or the queue has too many groups.
     pub fn group_with(&self, name: &str, options: GroupOptions, from_now: bool) -> Result<Group, QueueError> {
-        Group::open(&self.node.parts.queues, &self.shared_queue, name, Some(options), from_now, PartyId::NOBODY)
+        Group::open(&self.node.parts.queues, &self.shared_queue, name, Some(options), from_now, TenantId::NOBODY)
     }
 
     /// Adds a consumer to the default group, with at most `prefetch` messages at a time.
@@ -353,7 +353,7 @@ impl Queue {
     /// This method is cancel safe: it changes nothing.
     pub async fn oldest(&self) -> Option<Envelope> {
         let first = Browse { messages_max: 1, ..Browse::default() };
-        let has_all = self.shared_queue.state.lock().figures_at_leader().is_none();
+        let has_all = self.shared_queue.state.lock().stats_at_leader().is_none();
         let page = if has_all { self.browse_here(&first).await } else { self.browse(&first).await };
         page.messages.into_iter().next().map(|seen| seen.envelope)
     }
@@ -390,7 +390,7 @@ impl Queue {
             at = if is_at_end { None } else { peeked.last().and_then(|last| next(last.position)) };
             let total = peeked.len();
             let envelopes = read_all(&self.node.parts.services, &self.shared_queue, peeked).await;
-            for (index, (position, standing, envelope)) in envelopes.into_iter().enumerate() {
+            for (index, (position, state, envelope)) in envelopes.into_iter().enumerate() {
                 let Some(envelope) = envelope else {
                     page.unreadable += 1;
                     continue;
@@ -399,7 +399,7 @@ impl Queue {
                     continue;
                 }
                 page_bytes += envelope.payload().len();
-                page.messages.push(Seen { envelope, standing });
+                page.messages.push(Seen { envelope, state });
                 if page.messages.len() == messages_max {
                     if index + 1 < total {
                         at = next(position);
@@ -589,7 +589,7 @@ impl Queue {
         let item = seen.envelope.item();
         let origin = || queues.registry.get_or_make(queues, &item.dead()?.queue).ok();
         let target = target.map_or_else(origin, |target| Some(target.shared_queue.clone()))?;
-        if queues.services.journal().is_some_and(|journal| journal.admits().is_err()) {
+        if queues.services.storage().is_some_and(|storage| storage.admits().is_err()) {
             return Some(false); // neither queue accepts messages, so the message keeps its place
         }
         let mut draft = Draft::default();
@@ -620,7 +620,7 @@ impl Queue {
             let options = PushOptions { extra: item.extra(), ..options };
             let push = PushInDraft { options: &options, ..push };
             if let Err(why) = self.shared_queue.push_in_draft(queues, now_ms, push, &mut draft) {
-                if queues.services.journal().is_none() {
+                if queues.services.storage().is_none() {
                     queues.services.drops.add(reason_of(why), 1);
                 }
                 // The store keeps its record, so the next start finds the message in its old place.
@@ -629,7 +629,7 @@ impl Queue {
         }
         let copied = if is_taken.is_ok() { &target } else { &self.shared_queue }.await_copies(queues, 1);
         let position = seen.envelope.position();
-        let commit = queues.services.journal().map(|journal| journal.store().submit(draft));
+        let commit = queues.services.storage().map(|storage| storage.store().submit(draft));
         if let Some(commit) = commit {
             queues.dead_letters.moved(commit, &self.shared_queue, position);
         }
@@ -648,8 +648,8 @@ impl Queue {
         Some(crate::system::spawn(async move {
             let mut safe = Vec::new();
             for PendingMove { position, commit, copied } in pending {
-                if let Some((journal, commit)) = queues.services.journal().zip(commit)
-                    && !journal.store().ended(commit).await
+                if let Some((storage, commit)) = queues.services.storage().zip(commit)
+                    && !storage.store().ended(commit).await
                 {
                     continue;
                 }
@@ -683,7 +683,7 @@ impl Queue {
             let position = position.0;
             let at = match &left {
                 Left::Item(item) => item.0.at.clone(),
-                Left::Stub(_) => Whereabouts::Nowhere,
+                Left::Stub(_) => Location::Nowhere,
             };
             draft.when_durable(Move::Gone { queue, position, at });
             state.hold_floor(Position(position));
@@ -703,7 +703,7 @@ impl Queue {
             name: name.into(),
             next,
             window: window.max(1),
-            underway: VecDeque::new(),
+            pending: VecDeque::new(),
             confirmed: next.saturating_sub(1),
             has_gap: false,
         }
@@ -738,9 +738,9 @@ impl Queue {
     pub async fn push_all(&self, messages: &[Message]) -> Vec<Result<Receipt, PushError>> {
         let begun = self.pusher().begin_all(messages);
         let mut receipts = Vec::with_capacity(begun.len());
-        for underway in begun {
-            receipts.push(match underway {
-                Ok(underway) => self.pusher().finish_push(underway).await,
+        for pending in begun {
+            receipts.push(match pending {
+                Ok(pending) => self.pusher().finish_push(pending).await,
                 Err(error) => Err(error),
             });
         }
@@ -776,22 +776,22 @@ fn readable_at_once(peeked: &[Peeked<Shared>]) -> usize {
     peeked.iter().position(fills_page).map_or(peeked.len(), |last| last + 1)
 }
 
-fn encode_seen(queues: &Queues, Seen { envelope, standing }: &Seen) -> SeenMessage {
+fn encode_seen(queues: &Queues, Seen { envelope, state }: &Seen) -> SeenMessage {
     let now_ms = queues.services.clock.now_ms();
     SeenMessage {
         position: envelope.position().0,
         message: copies::Encoder::default().encode(queues, now_ms, envelope.item(), None),
-        is_leased: *standing == Standing::Leased,
-        wait_ms: if let Standing::Waiting(due_ms) = standing { Some(due_ms.saturating_sub(now_ms)) } else { None },
+        is_leased: *state == DeliveryState::Leased,
+        wait_ms: if let DeliveryState::Waiting(due_ms) = state { Some(due_ms.saturating_sub(now_ms)) } else { None },
     }
 }
 
 fn decode_seen(now_ms: u64, seen: &SeenMessage) -> Option<Seen> {
     let (item, _) = copies::decode(now_ms, &seen.message)?;
-    let standing = match seen.wait_ms {
-        Some(wait_ms) => Standing::Waiting(now_ms.saturating_add(wait_ms)),
-        None if seen.is_leased => Standing::Leased,
-        None => Standing::Ready,
+    let state = match seen.wait_ms {
+        Some(wait_ms) => DeliveryState::Waiting(now_ms.saturating_add(wait_ms)),
+        None if seen.is_leased => DeliveryState::Leased,
+        None => DeliveryState::Ready,
     };
-    Some(Seen { envelope: Envelope::new(Arc::new(item), Position(seen.position)), standing })
+    Some(Seen { envelope: Envelope::new(Arc::new(item), Position(seen.position)), state })
 }

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use super::Queue;
 use crate::{
     message::Message,
-    queue::{PushError, Receipt, push::Underway},
+    queue::{PushError, Receipt, push::PendingPush},
 };
 
 /// Pushes messages in order without waiting for each one; at most `window` messages are unconfirmed at a time. A
@@ -29,13 +29,13 @@ pub struct Publisher {
     pub(crate) name: Arc<str>,
     pub(crate) next: u64,
     pub(crate) window: usize,
-    pub(crate) underway: VecDeque<Underway>,
+    pub(crate) pending: VecDeque<PendingPush>,
     pub(crate) confirmed: u64,
     /// True after a refused message. Later messages do not count as confirmed.
     pub(crate) has_gap: bool,
 }
 
-impl std::fmt::Debug for Underway {
+impl std::fmt::Debug for PendingPush {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Underway")
     }
@@ -52,13 +52,13 @@ impl Publisher {
     /// This method is cancel safe: if the future is dropped, this message was not sent, and earlier ones stay in the
     /// window.
     pub async fn send(&mut self, message: impl Into<Message>) -> Result<(), PushError> {
-        while self.underway.len() >= self.window {
+        while self.pending.len() >= self.window {
             self.confirm_first().await?;
         }
         let message = message.into().identified(&self.name, self.next);
-        let underway = self.queue.pusher().begin_push(&message)?;
+        let pending = self.queue.pusher().begin_push(&message)?;
         self.next += 1;
-        self.underway.push_back(underway);
+        self.pending.push_back(pending);
         Ok(())
     }
 
@@ -70,7 +70,7 @@ impl Publisher {
     /// # Cancel safety
     /// This method is cancel safe: dropping the future ends only the wait.
     pub async fn flush(&mut self) -> Result<(), PushError> {
-        while !self.underway.is_empty() {
+        while !self.pending.is_empty() {
             self.confirm_first().await?;
         }
         Ok(())
@@ -84,10 +84,10 @@ impl Publisher {
 
     async fn confirm_first(&mut self) -> Result<Option<Receipt>, PushError> {
         // The message stays in the window during the wait, so that cancelling the wait does not confirm it.
-        if let Some(first) = self.underway.front() {
+        if let Some(first) = self.pending.front() {
             self.queue.pusher().await_push(first).await;
         }
-        let Some(first) = self.underway.pop_front() else { return Ok(None) };
+        let Some(first) = self.pending.pop_front() else { return Ok(None) };
         let receipt = self.queue.pusher().finish_push(first).await;
         self.has_gap |= receipt.is_err();
         self.confirmed += u64::from(!self.has_gap);

@@ -11,7 +11,7 @@ use crate::{
     limits::{COPIES_BUFFER_BYTES, COPY_HEAD_BYTES},
     message::item::Item,
     queue::{queues::Queues, record},
-    store::Whereabouts,
+    store::Location,
 };
 
 /// Encoder of messages for another node.
@@ -58,8 +58,5 @@ impl Encoder {
 pub(crate) fn decode(now_ms: u64, message: &QueueMessage) -> Option<(Item, Option<MessageId>)> {
     let note = record::read_note(&message.note)?;
     let content = Forwarded::decode(now_ms, &message.content)?;
-    Some((
-        Item::new(content.message, Whereabouts::Nowhere, note.time_unix_ms, note.priority, note.extra),
-        note.message_id,
-    ))
+    Some((Item::new(content.message, Location::Nowhere, note.time_unix_ms, note.priority, note.extra), note.message_id))
 }

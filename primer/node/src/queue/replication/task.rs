@@ -31,7 +31,7 @@ use crate::{
         shared_queue::{QueueKey, SharedQueue},
         state::QueueState,
     },
-    store::{CommitId, Journal},
+    store::{CommitId, NodeStorage},
 };
 
 /// Share of the disk limit below which a full node has room again, in percent.
@@ -136,13 +136,13 @@ impl Task {
         let (was_full, was_unwritable) =
             view.get(view.own).map_or((false, false), |own| (own.is_full, own.is_unwritable));
         let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
-        let is_hung = queues.services.journal().is_some_and(Journal::look_for_hang);
+        let is_hung = queues.services.storage().is_some_and(NodeStorage::look_for_hang);
         let is_full = is_hung
             || queues
                 .services
-                .journal()
+                .storage()
                 .is_some_and(|one| one.is_above(percent) || one.admits().is_err_and(|why| why != Refused::Overloaded));
-        let is_unwritable = is_hung || queues.services.journal().is_some_and(|one| one.takes_writes().is_err());
+        let is_unwritable = is_hung || queues.services.storage().is_some_and(|one| one.takes_writes().is_err());
         if (is_full, is_unwritable) != (was_full, was_unwritable) {
             self.cluster.change_member(|member| (member.is_full, member.is_unwritable) = (is_full, is_unwritable));
         }
@@ -151,8 +151,8 @@ impl Task {
     /// Removes the messages of failed commits before the store takes the next copies. Until then they count as seen, so
     /// that other nodes would send the later messages first.
     fn clear_refused(&mut self, queues: &Arc<Queues>) {
-        let Some(journal) = queues.services.journal().filter(|journal| journal.admits().is_ok()) else { return };
-        let failed = journal.store().last_failed();
+        let Some(storage) = queues.services.storage().filter(|storage| storage.admits().is_ok()) else { return };
+        let failed = storage.store().last_failed();
         if std::mem::replace(&mut self.cleared, failed) != failed {
             for queue in queues.registry.all() {
                 queue.with(queues, |state, _| state.machine.end_void());
@@ -203,7 +203,7 @@ impl Task {
         let known = state.replicated.as_mut().map(|replicated| {
             replicated.replica.defer_backlogs(message_bytes.filter(|_| may_lack_copies));
             replicated.review_hidden_ends(now_ms, &state.machine, queues.replicator.is_under_replicated());
-            replicated.share_figures(&state.machine);
+            replicated.share_stats(&state.machine);
             (Arc::clone(replicated.view()), replicated.writer())
         });
         let known = known.filter(|_| holds != Some(Holds::Everything));

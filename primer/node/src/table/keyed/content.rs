@@ -14,8 +14,8 @@ use super::row::{KeyedRow, Place, keyed_name, read_keyed_name};
 use crate::{
     budget::{Budget, KeptCharge},
     store::{
-        Change, Destinations, Draft, Journal, Move, QueueId, StoreState, Stored, StoredMessage, Sync as StoreSync,
-        Ticket, Whereabouts,
+        Change, Destinations, Draft, Location, Move, NodeStorage, QueueId, StoreState, Stored, StoredMessage,
+        Sync as StoreSync, Ticket,
     },
 };
 
@@ -110,16 +110,16 @@ impl Content {
     /// Adds a row to a draft, in place of its last record. Returns the new record; `None` for a plain deletion.
     pub(super) fn write(
         &mut self,
-        journal: &Journal,
+        storage: &NodeStorage,
         name: &str,
         key: &str,
         draft: &mut Draft,
     ) -> Option<StoredMessage> {
         let queue = *self.queue.get_or_insert_with(|| {
-            let queue = journal.store().new_queue();
+            let queue = storage.store().new_queue();
             let mut definition = Draft::default();
             definition.change(Change::Define { queue, name: keyed_name(name) });
-            journal.store().note(definition);
+            storage.store().note(definition);
             queue
         });
         if self.pending == 0 {
@@ -156,7 +156,7 @@ impl Content {
             return;
         }
         let place = record.as_ref().and_then(|record| match &record.at {
-            Whereabouts::With(ticket) => ticket.written().map(|(sequence, len)| (record.position, sequence, len)),
+            Location::With(ticket) => ticket.written().map(|(sequence, len)| (record.position, sequence, len)),
             _ => None,
         });
         if let Some(unplaced) = record.filter(|_| place.is_none()) {
@@ -171,7 +171,7 @@ impl Content {
     /// record to `draft`: a failed commit may have reached the disk, and its record would outlive a later deletion.
     pub(super) fn abandon(&mut self, budget: &Budget, key: &str, record: Option<StoredMessage>, draft: &mut Draft) {
         if let Some((record, queue)) = record.zip(self.queue)
-            && let Whereabouts::With(ticket) = &record.at
+            && let Location::With(ticket) = &record.at
         {
             if ticket.written().is_some() {
                 return self.written(budget, key, Some(record)); // another commit of the group has failed
@@ -209,7 +209,7 @@ impl RowSize {
 }
 
 const fn record_at((position, sequence, len): Place) -> StoredMessage {
-    StoredMessage { position, at: Whereabouts::At { sequence, len } }
+    StoredMessage { position, at: Location::At { sequence, len } }
 }
 
 /// Rows of keyed tables, collected while a store is opened.
@@ -251,7 +251,7 @@ impl FoundRows {
         self.rows.get(&queue).into_iter().flat_map(|rows| rows_from(rows, Bound::Unbounded))
     }
 
-    pub(crate) fn restore(mut self, tables: &KeyedTables, budget: &Budget, journal: &Journal, state: &StoreState) {
+    pub(crate) fn restore(mut self, tables: &KeyedTables, budget: &Budget, storage: &NodeStorage, state: &StoreState) {
         for (queue, known) in state.queues() {
             let Some(name) = read_keyed_name(&known.name) else { continue };
             let next_position = known.next_free().max(self.ends.get(&queue).copied().unwrap_or(0));
@@ -262,6 +262,6 @@ impl FoundRows {
         }
         let mut draft = Draft::default();
         self.outdated.into_iter().for_each(|(queue, place)| draft.change(record_at(place).gone(queue)));
-        journal.store().note(draft);
+        storage.store().note(draft);
     }
 }

@@ -208,7 +208,7 @@ impl KeyedTable {
     }
 
     fn replace(&self, content: &mut Content, row: KeyedRow<'_>) {
-        content.replace(&self.services.budget, row, self.services.journal().is_some());
+        content.replace(&self.services.budget, row, self.services.storage().is_some());
     }
 
     fn announce(&self) {
@@ -242,8 +242,8 @@ impl Saving {
         const DRAFT_BYTES_MAX: usize = 1 << 20;
         /// Bytes that the store adds to each record in a file.
         const RECORD_BYTES: usize = 64;
-        let Some(journal) = table.services.journal() else { return true };
-        let room = DRAFT_BYTES_MAX.min(journal.store().draft_bytes_max() / 2);
+        let Some(storage) = table.services.storage() else { return true };
+        let room = DRAFT_BYTES_MAX.min(storage.store().draft_bytes_max() / 2);
         let mut content = table.content.lock();
         let mut first = first.into_iter().fuse();
         loop {
@@ -252,7 +252,7 @@ impl Saving {
             let Some(key) = wanted.or_else(|| has_room.then(|| content.pop_unsaved()).flatten()) else {
                 return content.unsaved.is_empty();
             };
-            let record = content.write(journal, &table.name, &key, draft);
+            let record = content.write(storage, &table.name, &key, draft);
             self.0.push((table.clone(), key, record));
         }
     }
@@ -272,8 +272,8 @@ impl Drop for Saving {
         for (table, key, record) in self.0.drain(..) {
             table.content.lock().abandon(&services.budget, &key, record, &mut draft);
         }
-        if let Some(journal) = services.journal() {
-            journal.store().note(draft);
+        if let Some(storage) = services.storage() {
+            storage.store().note(draft);
         }
     }
 }

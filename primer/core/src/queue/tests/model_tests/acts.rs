@@ -174,8 +174,8 @@ impl Pair {
 
     fn dispatch(&mut self) {
         let others = self.model.crews.iter().map(|crew| {
-            let GroupFigures { pending, leased, waiting, consumers } = self.queue.group_figures(crew.id);
-            (crew.serial, Others { has_consumers: consumers > 1, has_messages: pending > leased + waiting })
+            let GroupStats { pending, leased, waiting, consumers } = self.queue.group_stats(crew.id);
+            (crew.serial, OtherConsumers { has_consumers: consumers > 1, has_messages: pending > leased + waiting })
         });
         let others = others.collect();
         self.queue.on_time(self.model.now_ms);
@@ -239,14 +239,14 @@ impl Pair {
         assert_eq!(self.queue.bytes(), live().map(|mail| mail.letter.cost as u64).sum::<u64>());
         assert_eq!(*self.queue.counts(), self.model.counts);
         for crew in &self.model.crews {
-            let figures = self.queue.group_figures(crew.id);
+            let stats = self.queue.group_stats(crew.id);
             let states = || live().flat_map(|mail| &mail.states).filter(|(of, _)| *of == crew.serial);
-            assert_eq!(figures.pending, states().filter(|(_, state)| *state != State::Ended).count());
-            assert_eq!(figures.leased, self.model.holds.iter().filter(|hold| hold.serial == crew.serial).count());
+            assert_eq!(stats.pending, states().filter(|(_, state)| *state != State::Ended).count());
+            assert_eq!(stats.leased, self.model.holds.iter().filter(|hold| hold.serial == crew.serial).count());
             let delayed = states().filter(|(_, state)| matches!(state, State::Delayed(..))).count();
-            assert!(figures.waiting >= delayed, "scheduled ones count as well");
+            assert!(stats.waiting >= delayed, "scheduled ones count as well");
             let workers = self.model.workers.iter().filter(|worker| worker.serial == crew.serial);
-            assert_eq!(figures.consumers, workers.count());
+            assert_eq!(stats.consumers, workers.count());
         }
     }
 
@@ -305,8 +305,8 @@ impl Pair {
         }
         let worker = self.model.workers.remove(n);
         self.queue.detach(self.model.now_ms, worker.group, worker.id);
-        for (loan, verdict) in worker.window.close() {
-            self.model.lapse(loan.lease, verdict);
+        for (assignment, verdict) in worker.window.close() {
+            self.model.lapse(assignment.lease, verdict);
         }
         self.take(Cause::Leaves);
     }
@@ -419,8 +419,8 @@ impl Pair {
                     .iter()
                     .any(|crew| crew.serial == worker.serial && crew.options.mode == Mode::AtMostOnce)
                 {
-                    for loan in worker.window.loans().take(messages as usize).collect::<Vec<_>>() {
-                        worker.window.answer(now_ms, loan.lease, Verdict::Ack);
+                    for assignment in worker.window.assignments().take(messages as usize).collect::<Vec<_>>() {
+                        worker.window.answer(now_ms, assignment.lease, Verdict::Ack);
                         self.queue.taken(now_ms, worker.group, worker.id);
                     }
                 }
@@ -478,7 +478,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     /// Each group receives every message until the message is finished or accounted for, in the guaranteed order and
-    /// within the credit of the consumers. The figures match at each step, and the queue is empty in the end.
+    /// within the credit of the consumers. The statistics match at each step, and the queue is empty in the end.
     #[test]
     fn a_queue_is_what_its_model_says(
         acts in prop::collection::vec(act(), 0..150),

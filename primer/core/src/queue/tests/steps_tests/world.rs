@@ -180,7 +180,7 @@ impl World {
             let stub = Stub::exact(Position(position), (id, 1), cost, expires_at_ms);
             let done = &self.store.done;
             let wants = |group: GroupId| !done.contains(&(usize::from(group.0), position));
-            self.queue.restore(record.priority, record.due_ms, stub.into(), PartyId::NOBODY, wants);
+            self.queue.restore(record.priority, record.due_ms, stub.into(), TenantId::NOBODY, wants);
             self.due_ms.extend(record.due_ms.map(|due_ms| (position, due_ms)));
             for (n, open) in self.open.iter_mut().enumerate().filter(|(n, _)| !done.contains(&(*n, position))) {
                 let is_scheduled = record.due_ms.is_some() && !self.store.attempts.contains_key(&(n, position));

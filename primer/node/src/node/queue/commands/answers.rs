@@ -12,7 +12,7 @@ use crate::{
     node::queue::{Queue, QueueInfo},
     queue::{BrowseFrom, GroupInfo, Moved, Seen},
 };
-use primer_core::queue::{Counts, Mode, Order, Standing, name};
+use primer_core::queue::{Counts, DeliveryState, Mode, Order, name};
 
 /// Page of queues.
 #[derive(Debug, Serialize, Deserialize)]
@@ -294,13 +294,13 @@ impl QueueDetails {
 }
 
 impl ConsumerGroup {
-    fn of(GroupInfo { name, options, figures }: &GroupInfo) -> Self {
+    fn of(GroupInfo { name, options, stats }: &GroupInfo) -> Self {
         Self {
             name: name.clone(),
-            pending: figures.pending as u64,
-            leased: figures.leased as u64,
-            waiting: figures.waiting as u64,
-            consumers: figures.consumers as u64,
+            pending: stats.pending as u64,
+            leased: stats.leased as u64,
+            waiting: stats.waiting as u64,
+            consumers: stats.consumers as u64,
             at_most_once: options.mode == Mode::AtMostOnce,
             by_key: options.order == Order::ByKey,
         }
@@ -309,7 +309,7 @@ impl ConsumerGroup {
 
 impl QueuedMessage {
     /// Returns a message with at most `payload_max` bytes of the payload.
-    pub(super) fn of(Seen { envelope, standing }: &Seen, payload_max: usize, clock: &Clock) -> Self {
+    pub(super) fn of(Seen { envelope, state }: &Seen, payload_max: usize, clock: &Clock) -> Self {
         let payload = envelope.payload();
         let part = payload.get(..payload_max).unwrap_or(payload);
         let lossy = |bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -317,13 +317,13 @@ impl QueuedMessage {
             position: envelope.position().0,
             time_unix_ms: envelope.time_unix_ms(),
             priority: envelope.priority(),
-            state: standing.name().to_owned(),
+            state: state.name().to_owned(),
             topic: envelope.topic().to_owned(),
             bytes: payload.len() as u64,
             payload: STANDARD.encode(part),
             text: text(part, part.len() < payload.len()).map(str::to_owned),
-            due_unix_ms: match standing {
-                Standing::Waiting(due_ms) => {
+            due_unix_ms: match state {
+                DeliveryState::Waiting(due_ms) => {
                     Some(clock.unix_ms().saturating_add(due_ms.saturating_sub(clock.now_ms())))
                 }
                 _ => None,
@@ -360,7 +360,7 @@ impl QueueTotals {
 }
 
 fn consumers(info: &QueueInfo) -> u64 {
-    info.groups.iter().map(|group| group.figures.consumers as u64).sum()
+    info.groups.iter().map(|group| group.stats.consumers as u64).sum()
 }
 
 pub(super) fn by_fate(counts: &Counts) -> BTreeMap<String, u64> {

@@ -12,8 +12,8 @@ use super::QueueInfo;
 use crate::{
     clock::time_of,
     commands::{
-        Call, CommandError, Router,
-        page::{Filling, MESSAGES_DEFAULT, PAGE_MAX, within},
+        CommandContext, CommandError, Router,
+        page::{MESSAGES_DEFAULT, PAGE_MAX, PageBuilder, within},
     },
     node::{Node, queue::Queue},
     queue::{Browse, Page, QueueError},
@@ -45,7 +45,7 @@ impl From<QueueError> for CommandError {
 pub(crate) fn router(node: Node) -> Router<Node> {
     Router::new(move || Some(node.clone()))
         .with_request_bytes_max(REQUEST_BYTES_MAX)
-        .on_call(list)
+        .on_with_context(list)
         .on(get)
         .on(create)
         .on(update)
@@ -54,16 +54,16 @@ pub(crate) fn router(node: Node) -> Router<Node> {
         .on(pause)
         .on(resume)
         .on(move_messages)
-        .on_call(browse)
+        .on_with_context(browse)
         .on(remove_group)
         .on(totals)
 }
 
-async fn list(node: Node, request: ListQueues, call: Call) -> Outcome<QueueList> {
+async fn list(node: Node, request: ListQueues, context: CommandContext) -> Outcome<QueueList> {
     let limit = within("limit", request.limit, LIST_DEFAULT, 1..=PAGE_MAX)?;
     let queues = node.queues(request.after.as_deref(), limit);
     catch_up(&queues).await;
-    let mut page = Filling::new(call.room);
+    let mut page = PageBuilder::new(context.room);
     for queue in &queues {
         if !page.add(QueueSummary::of(queue).await) {
             break;
@@ -154,7 +154,7 @@ fn target_of_move(node: &Node, from: &str, to: Option<&str>) -> Outcome<Option<Q
     }
 }
 
-async fn browse(node: Node, request: BrowseQueue, call: Call) -> Outcome<BrowsedMessages> {
+async fn browse(node: Node, request: BrowseQueue, context: CommandContext) -> Outcome<BrowsedMessages> {
     if let Some(filter) = &request.topic {
         check_filter(filter)
             .map_err(|why| format!("`topic` is to be a topic filter, and {filter:?} is none: {why}"))?;
@@ -172,7 +172,7 @@ async fn browse(node: Node, request: BrowseQueue, call: Call) -> Outcome<Browsed
     if is_partial && messages.is_empty() {
         return Err(QueueError::OutOfReach(request.name).into());
     }
-    let mut page = Filling::new(call.room);
+    let mut page = PageBuilder::new(context.room);
     for seen in &messages {
         if !page.add(QueuedMessage::of(seen, payload_max, &node.parts.services.clock)) {
             next = Some(browse.from.resumed_at(seen.envelope.position()));

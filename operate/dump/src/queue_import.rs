@@ -9,7 +9,7 @@ use primer::{
     DeadLetter,
     internal::{
         frontend::name,
-        journal::{Change, Intervals, QueueId, Whereabouts, queues},
+        storage::{Change, Intervals, Location, QueueId, queues},
     },
 };
 use primer_core::limits::{GROUPS_MAX, PRIORITY_MAX};
@@ -17,7 +17,7 @@ use primer_core::limits::{GROUPS_MAX, PRIORITY_MAX};
 use super::{
     DumpError,
     deadlines::in_new_store,
-    inward::{Inward, Wrong, wrong},
+    import::{Importer, LineError, line_error},
     queue_lines::{GroupLine, Identifier, Queue, QueuePlace, Sent, Text},
 };
 
@@ -58,19 +58,19 @@ impl Target {
         &mut self,
         place: &QueuePlace,
         changes: &mut Vec<Change>,
-    ) -> Result<(QueueId, u64, Vec<u8>), Wrong> {
+    ) -> Result<(QueueId, u64, Vec<u8>), LineError> {
         const ONCE: &str = "one message at a position";
         check_position(place.position)?;
         let position = place.position.saturating_add(self.offset);
         let note = note(place)?;
         if self.used.contains(position) {
             let says = format!("a second message at position {} of the queue {:?}", place.position, place.name);
-            return Err(wrong(says, ONCE));
+            return Err(line_error(says, ONCE));
         }
         self.used.insert(position, position);
         for Wants { group, from, done } in &self.wants {
             if place.position < *from || done.contains(place.position) {
-                changes.push(Change::Gone { queue: *group, position, floor: 0, at: Whereabouts::Nowhere });
+                changes.push(Change::Gone { queue: *group, position, floor: 0, at: Location::Nowhere });
             }
         }
         Ok((self.queue, position, note))
@@ -88,30 +88,30 @@ impl Target {
                 (lowest - 1, lowest)
             }
         };
-        Some(Change::Gone { queue: self.queue, position, floor, at: Whereabouts::Nowhere })
+        Some(Change::Gone { queue: self.queue, position, floor, at: Location::Nowhere })
     }
 }
 
-impl Inward {
+impl Importer {
     /// Checks a queue, together with the existing queue of the same name.
-    pub(super) fn check_queue(&self, queue: &Queue, there: Option<&Queue>) -> Result<(), Wrong> {
+    pub(super) fn check_queue(&self, queue: &Queue, there: Option<&Queue>) -> Result<(), LineError> {
         const ONCE: &str = "a name of a queue, once in a dump";
         let of = &queue.name;
         if let Err(error) = name::check(of)
             && !name::is_internal(of)
         {
-            return Err(wrong(format!("no queue is called {of:?}: {error}"), ONCE));
+            return Err(line_error(format!("no queue is called {of:?}: {error}"), ONCE));
         }
         if self.queues.contains_key(&**of) {
-            return Err(wrong(format!("the queue {of:?} was there before"), ONCE));
+            return Err(line_error(format!("the queue {of:?} was there before"), ONCE));
         }
         if let Some(Err(error)) = queue.definition.as_ref().map(primer::Definition::check) {
-            return Err(wrong(format!("the definition of the queue {of:?}: {error}"), "a definition of a queue"));
+            return Err(line_error(format!("the definition of the queue {of:?}: {error}"), "a definition of a queue"));
         }
         check_position(queue.next)?;
         queue.ids.iter().try_for_each(|id| check_position(id.position))?;
         if queue.ids.iter().any(|id| id.id.0.is_empty()) {
-            return Err(wrong(format!("the queue {of:?} has an empty identifier"), "1 byte or more"));
+            return Err(line_error(format!("the queue {of:?} has an empty identifier"), "1 byte or more"));
         }
         check_groups(queue, there)
     }
@@ -218,46 +218,46 @@ fn wants(queue: &Queue, groups: &BTreeMap<String, QueueId>) -> Vec<Wants> {
         .collect()
 }
 
-fn check_groups(queue: &Queue, there: Option<&Queue>) -> Result<(), Wrong> {
+fn check_groups(queue: &Queue, there: Option<&Queue>) -> Result<(), LineError> {
     const GROUP: &str = "a name of a group, once in a queue";
     let mut names: HashSet<&str> = HashSet::new();
     for group in &queue.groups {
         if let Err(error) = name::check_group(&group.name) {
-            return Err(wrong(format!("no group is called {:?}: {error}", group.name), GROUP));
+            return Err(line_error(format!("no group is called {:?}: {error}", group.name), GROUP));
         }
         if !names.insert(&group.name) {
-            return Err(wrong(format!("the group {:?} was there before", group.name), GROUP));
+            return Err(line_error(format!("the group {:?} was there before", group.name), GROUP));
         }
         check_position(group.from)?;
         group.deliveries.iter().try_for_each(|(position, _)| check_position(*position))?;
         if group.done.iter().any(|(first, last)| first > last) {
             let says = format!("the group {:?} is done with a stretch that ends before it begins", group.name);
-            return Err(wrong(says, "its first and its last position"));
+            return Err(line_error(says, "its first and its last position"));
         }
     }
     names.extend(there.iter().flat_map(|there| &there.groups).map(|group| &*group.name));
     if names.len() > GROUPS_MAX {
         let says = format!("the queue {:?} would have {} groups", queue.name, names.len());
-        return Err(wrong(says, "64 at most, with those that are there"));
+        return Err(line_error(says, "64 at most, with those that are there"));
     }
     Ok(())
 }
 
-fn check_position(position: u64) -> Result<(), Wrong> {
+fn check_position(position: u64) -> Result<(), LineError> {
     if position < POSITION_MAX {
         return Ok(());
     }
-    Err(wrong(format!("position {position}"), "a position below 2^62"))
+    Err(line_error(format!("position {position}"), "a position below 2^62"))
 }
 
-fn note(place: &QueuePlace) -> Result<Vec<u8>, Wrong> {
+fn note(place: &QueuePlace) -> Result<Vec<u8>, LineError> {
     if place.priority > PRIORITY_MAX {
-        return Err(wrong(format!("priority {}", place.priority), "0 to 9"));
+        return Err(line_error(format!("priority {}", place.priority), "0 to 9"));
     }
     let dead = place.dead.as_ref().map(|dead| {
         let known = queues::REASONS.iter().find(|reason| **reason == dead.reason);
         let reason = known.ok_or_else(|| {
-            wrong(format!("the reason {:?}", dead.reason), "`rejected`, `max_deliveries`, `overflow` or `rule`")
+            line_error(format!("the reason {:?}", dead.reason), "`rejected`, `max_deliveries`, `overflow` or `rule`")
         })?;
         Ok(DeadLetter {
             queue: (*dead.queue).into(),
@@ -277,7 +277,7 @@ fn note(place: &QueuePlace) -> Result<Vec<u8>, Wrong> {
         dead: dead.transpose()?,
         user: place.user.as_deref().map(Into::into),
         sent: match place.sent {
-            Some(Sent { qos: 3.., .. }) => return Err(wrong("a QoS above 2".to_owned(), "0 to 2")),
+            Some(Sent { qos: 3.., .. }) => return Err(line_error("a QoS above 2".to_owned(), "0 to 2")),
             Some(Sent { qos, retain, hops }) => primer::internal::frontend::Sent { qos, retain, hops },
             None => primer::internal::frontend::Sent::default(),
         },

@@ -1,4 +1,4 @@
-//! Promptness of a destination: tells whether the writer should wait for the delivery of a message.
+//! Latency probe of a destination: tells whether the writer should wait for the delivery of a message.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use crate::format::ticket::Ticket;
 ///
 /// A late message ends the waiting for the destination, until a later message is quick again.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Promptness {
+pub struct LatencyProbe {
     /// Position of the timed message, and the deadline in milliseconds.
     timed: Option<(u64, u64)>,
     is_prompt: bool,
 }
 
-impl Promptness {
+impl LatencyProbe {
     /// Records the arrival of the message at `position`, for a connected consumer. If the destination is prompt, the
     /// store waits for the release, instead of writing the message. `wait` is the store's
     /// [`delivery_wait`](crate::Store::delivery_wait). Must be called before the draft is submitted.
@@ -42,11 +42,11 @@ mod tests {
 
     /// Sends a message each second, which takes so many milliseconds. Returns for which messages the store waits.
     fn waits(takes_ms: &[Option<u64>]) -> Vec<bool> {
-        let mut promptness = Promptness::default();
+        let mut latency_probe = LatencyProbe::default();
         let one = |(takes_ms, position): (&Option<u64>, u64)| {
             let ticket = Ticket::new();
-            promptness.on_arrival(position * 1_000, Duration::from_millis(20), position, &ticket);
-            takes_ms.iter().for_each(|takes_ms| promptness.on_finished(position, || position * 1_000 + takes_ms));
+            latency_probe.on_arrival(position * 1_000, Duration::from_millis(20), position, &ticket);
+            takes_ms.iter().for_each(|takes_ms| latency_probe.on_finished(position, || position * 1_000 + takes_ms));
             ticket.expected_releases() == 1
         };
         takes_ms.iter().zip(0..).map(one).collect()

@@ -8,7 +8,7 @@ use rustls::{AlertDescription, CertificateError, Error, InconsistentKeys};
 const AUTHORITY: &str = "CaUsedAsEndEntity";
 
 /// Describes why TLS with the broker failed, with a remedy.
-pub(crate) fn words(error: &Error) -> String {
+pub(crate) fn describe(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(why) => format!("the broker's certificate {}", certificate(why)),
         Error::AlertReceived(received) => alert(*received),
@@ -34,7 +34,7 @@ pub(super) fn own(error: &Error, cert: &Path, key: &Path) -> String {
             format!("--key {key}: it is not the key of the certificate --cert {cert}")
         }
         Error::InvalidCertificate(why) => format!("--cert {cert}: the certificate {}", certificate(why)),
-        other => format!("--cert {cert} and --key {key}: {}", words(other)),
+        other => format!("--cert {cert} and --key {key}: {}", describe(other)),
     }
 }
 
@@ -158,16 +158,16 @@ mod tests {
             (AlertDescription::HandshakeFailure, "--ciphers"),
             (AlertDescription::InternalError, "the broker ended it, and says: internal error"),
         ] {
-            let why = words(&Error::AlertReceived(received));
+            let why = describe(&Error::AlertReceived(received));
             assert!(why.contains(says), "no {says:?} in {why}");
         }
     }
 
     #[test]
     fn what_is_not_known_is_still_in_words() {
-        let why = words(&Error::InvalidCertificate(CertificateError::UnknownRevocationStatus));
+        let why = describe(&Error::InvalidCertificate(CertificateError::UnknownRevocationStatus));
         assert_eq!(why, "the broker's certificate cannot be used here (unknown revocation status)");
         let misbehaved = rustls::PeerMisbehaved::TooMuchEarlyDataReceived;
-        assert_eq!(words(&Error::PeerMisbehaved(misbehaved)), "it breaks the rules of TLS");
+        assert_eq!(describe(&Error::PeerMisbehaved(misbehaved)), "it breaks the rules of TLS");
     }
 }

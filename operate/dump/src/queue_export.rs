@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use primer::internal::journal::{
+use primer::internal::storage::{
     Intervals, QueueId, QueueState, StoreState, Stored,
     queues::{self, GroupRecord, IdRecord},
 };

@@ -9,8 +9,8 @@ use std::{
 };
 
 use primer::internal::{
-    journal::{Change, CommitId, Destinations, Draft, QueueId, RETAINED, Store, Ticket, Whereabouts},
     log::offline::LogImport,
+    storage::{Change, CommitId, Destinations, Draft, Location, QueueId, RETAINED, Store, Ticket},
 };
 use primer_broker::{
     access::Identity,
@@ -29,7 +29,7 @@ use super::{
     DumpError,
     deadlines::in_new_store,
     format::{Destination, Message, Properties, Session, Will},
-    queue_inward,
+    queue_import,
 };
 
 /// Bytes and changes that trigger the submission of a draft, and maximum number of drafts on their way to the disk.
@@ -39,24 +39,24 @@ const DRAFTS_MAX: usize = 4;
 
 /// Error in a line.
 #[derive(Debug)]
-pub(super) struct Wrong {
+pub(super) struct LineError {
     pub(super) says: String,
     pub(super) expected: &'static str,
 }
 
-pub(super) fn wrong(says: impl Into<String>, expected: &'static str) -> Wrong {
-    Wrong { says: says.into(), expected }
+pub(super) fn line_error(says: impl Into<String>, expected: &'static str) -> LineError {
+    LineError { says: says.into(), expected }
 }
 
 /// Builds a new store from lines.
-pub(super) struct Inward {
+pub(super) struct Importer {
     store: Store,
     draft: Draft,
     changes: usize,
     on_the_way: VecDeque<CommitId>,
     sessions: HashMap<Box<str>, Target>,
     /// Named queues.
-    pub(super) queues: HashMap<Box<str>, queue_inward::Target>,
+    pub(super) queues: HashMap<Box<str>, queue_import::Target>,
     /// Names of tables.
     pub(super) tables: HashSet<Box<str>>,
     pub(super) keyed_tables: HashMap<Box<str>, KeyedTarget>,
@@ -83,7 +83,7 @@ struct Target {
     lowest: u64,
 }
 
-impl Inward {
+impl Importer {
     pub(super) fn new(store: Store, keeps_topics: bool) -> Self {
         let mut draft = Draft::default();
         let retained = store.new_queue();
@@ -114,19 +114,19 @@ impl Inward {
 
     /// Returns the topics of retained messages so far. Later lines belong to another store.
     pub(super) fn begin_another(&mut self) -> HashSet<Box<str>> {
-        self.queues.values_mut().for_each(queue_inward::Target::begin_another);
+        self.queues.values_mut().for_each(queue_import::Target::begin_another);
         self.own_from = self.own_next;
         self.topics.take().unwrap_or_default()
     }
 
-    pub(super) fn session(&mut self, session: &Session<'_>) -> Result<(), Wrong> {
+    pub(super) fn session(&mut self, session: &Session<'_>) -> Result<(), LineError> {
         const CLIENT_ID: &str = "a client identifier of 1 to 65,535 bytes without control characters, once in a dump";
         let client_id = &*session.client_id;
         if client_id.is_empty() || client_id.len() > usize::from(u16::MAX) || !text::is_clean(client_id) {
-            return Err(wrong("no client has this client_id", CLIENT_ID));
+            return Err(line_error("no client has this client_id", CLIENT_ID));
         }
         if self.has_session(client_id) {
-            return Err(wrong(format!("the session of {client_id:?} was there before"), CLIENT_ID));
+            return Err(line_error(format!("the session of {client_id:?} was there before"), CLIENT_ID));
         }
         let mut entries: Vec<Entry> = Vec::new();
         let expiry_s = session.expiry_s.unwrap_or(SESSION_NEVER_EXPIRES);
@@ -159,12 +159,12 @@ impl Inward {
         Ok(())
     }
 
-    pub(super) fn message(&mut self, message: &Message<'_>) -> Result<(), Wrong> {
+    pub(super) fn message(&mut self, message: &Message<'_>) -> Result<(), LineError> {
         const TO: &str = "at least one destination";
         let topic = &*message.topic;
         let properties = content(topic, &message.properties)?;
         if message.to.is_empty() {
-            return Err(wrong("the message goes nowhere", TO));
+            return Err(line_error("the message goes nowhere", TO));
         }
         let mut destinations = Destinations::default();
         let ticket = Arc::new(Ticket::new());
@@ -189,12 +189,17 @@ impl Inward {
     }
 
     /// Returns queue, position and note of a destination. Adds further changes to `changes`.
-    fn destination(&mut self, one: &Destination, changes: &mut Vec<Change>) -> Result<(QueueId, u64, Vec<u8>), Wrong> {
+    fn destination(
+        &mut self,
+        one: &Destination,
+        changes: &mut Vec<Change>,
+    ) -> Result<(QueueId, u64, Vec<u8>), LineError> {
         match one {
             Destination::Session { client_id, position, qos, retain, ids, share, .. } => {
                 const KNOWN: &str = "a session that has a line before its messages";
                 let target = self.sessions.get_mut(&**client_id);
-                let target = target.ok_or_else(|| wrong(format!("there is no session of {client_id:?}"), KNOWN))?;
+                let target =
+                    target.ok_or_else(|| line_error(format!("there is no session of {client_id:?}"), KNOWN))?;
                 target.lowest = target.lowest.min(*position);
                 let share = share
                     .as_ref()
@@ -206,7 +211,7 @@ impl Inward {
             Destination::Queue(place) => {
                 const KNOWN: &str = "a queue that has a line before its messages";
                 let target = self.queues.get_mut(&*place.name);
-                let target = target.ok_or_else(|| wrong(format!("there is no queue {:?}", place.name), KNOWN))?;
+                let target = target.ok_or_else(|| line_error(format!("there is no queue {:?}", place.name), KNOWN))?;
                 target.take(place, changes)
             }
             Destination::Retained { position, qos, .. } => {
@@ -278,7 +283,7 @@ impl Inward {
         let sessions = std::mem::take(&mut self.sessions);
         for Target { queue, lowest } in sessions.into_values().filter(|target| (1..u64::MAX).contains(&target.lowest)) {
             // Positions below the first message are marked as gone, so that the store does not use them again.
-            let at = Whereabouts::Nowhere;
+            let at = Location::Nowhere;
             self.change(Change::Gone { queue, position: lowest - 1, floor: lowest, at });
             self.write()?;
         }
@@ -316,34 +321,34 @@ fn is_durable(store: &Store, commit: CommitId) -> bool {
     }
 }
 
-fn qos(number: impl Into<u32>) -> Result<QoS, Wrong> {
+fn qos(number: impl Into<u32>) -> Result<QoS, LineError> {
     let number = number.into();
-    schema::qos_from(number).ok_or_else(|| wrong(format!("QoS {number}"), "0, 1 or 2"))
+    schema::qos_from(number).ok_or_else(|| line_error(format!("QoS {number}"), "0, 1 or 2"))
 }
 
-fn packet_id(number: u16) -> Result<PacketId, Wrong> {
-    PacketId::new(number).ok_or_else(|| wrong("packet identifier 0", "1 to 65,535"))
+fn packet_id(number: u16) -> Result<PacketId, LineError> {
+    PacketId::new(number).ok_or_else(|| line_error("packet identifier 0", "1 to 65,535"))
 }
 
-fn identity(record: &IdentityRecord) -> Result<Identity, Wrong> {
-    record.to_identity().ok_or_else(|| wrong(format!("the address {:?}", record.address), "an IP address"))
+fn identity(record: &IdentityRecord) -> Result<Identity, LineError> {
+    record.to_identity().ok_or_else(|| line_error(format!("the address {:?}", record.address), "an IP address"))
 }
 
-fn check_subscription(filter: &str, record: &SubscriptionRecord) -> Result<(), Wrong> {
+fn check_subscription(filter: &str, record: &SubscriptionRecord) -> Result<(), LineError> {
     if let Err(error) = topic::check_filter(filter) {
-        return Err(wrong(format!("the filter {filter:?} {error}"), "a topic filter"));
+        return Err(line_error(format!("the filter {filter:?} {error}"), "a topic filter"));
     }
     if record.id.is_some_and(|id| id == 0 || id > primer_mqtt::limits::VARINT_MAX) {
-        return Err(wrong("a subscription identifier that no client can give", "1 to 268,435,455"));
+        return Err(line_error("a subscription identifier that no client can give", "1 to 268,435,455"));
     }
     if record.options().is_none() {
         let says = format!("QoS {} with retain_handling {}", record.qos, record.retain_handling);
-        return Err(wrong(says, "0, 1 or 2 for each"));
+        return Err(line_error(says, "0, 1 or 2 for each"));
     }
     Ok(())
 }
 
-fn will(one: &Will<'_>) -> Result<Box<[u8]>, Wrong> {
+fn will(one: &Will<'_>) -> Result<Box<[u8]>, LineError> {
     let properties = content(&one.topic, &one.properties)?;
     let record = WillRecord {
         content: WillRecord::content(&one.topic, &properties, &one.payload.0),
@@ -356,10 +361,10 @@ fn will(one: &Will<'_>) -> Result<Box<[u8]>, Wrong> {
 }
 
 /// Checks a topic, and encodes properties.
-pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, Wrong> {
+pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, LineError> {
     const PROPERTIES: &str = "properties that a PUBLISH of MQTT 5.0 may have";
     if let Err(error) = topic::check_topic(topic) {
-        return Err(wrong(format!("the topic {topic:?} {error}"), "a topic name"));
+        return Err(line_error(format!("the topic {topic:?} {error}"), "a topic name"));
     }
     let mut all: Vec<Property<'_>> = Vec::new();
     all.extend(given.payload_format.map(Property::PayloadFormat));
@@ -373,11 +378,11 @@ pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, Wr
     all.extend(user.iter().map(|(name, value)| Property::UserProperty(name, value)));
     let mut encoded = PropertiesBuf::new();
     if !all.iter().all(|property| encoded.push(property)) {
-        return Err(wrong("a property is longer than 65,535 bytes", PROPERTIES));
+        return Err(line_error("a property is longer than 65,535 bytes", PROPERTIES));
     }
     let bytes = encoded.as_properties().as_bytes();
     match properties::Properties::of_message(bytes) {
         Ok(_) => Ok(bytes.to_vec()),
-        Err(violation) => Err(wrong(violation.to_string(), PROPERTIES)),
+        Err(violation) => Err(line_error(violation.to_string(), PROPERTIES)),
     }
 }

@@ -1,10 +1,10 @@
-//! Pace of a publisher: tells whether a later acknowledgement would delay the next message. If so, the store must not
-//! gather the publisher's messages. The time is an argument.
+//! Pattern of a publisher: tells whether a later acknowledgement would delay the next message. If so, the store must
+//! not gather the publisher's messages. The time is an argument.
 //!
 //! A sensor publishes by a timer: a later answer shortens the pause before the next message. A waiting publisher has
 //! the same pause after each answer, however late the answer is.
 
-use primer::internal::journal::Patience;
+use primer::internal::storage::Patience;
 use primer_core::backoff::Backoff;
 
 /// Shortest pause after an answer for a publisher to count as slow enough for any delay.
@@ -44,7 +44,7 @@ impl Cycle {
 
 /// Observer of a connection's publishes at QoS 1 and 2.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct PublishPattern {
     /// Time of the last publish; `None` before the first.
     published_ms: Option<u64>,
     /// Time from the last publish to the last answer.
@@ -62,7 +62,7 @@ pub(super) struct Pace {
     respite_until_ms: u64,
 }
 
-impl Pace {
+impl PublishPattern {
     /// Records the time of an answer.
     pub(super) fn on_answer(&mut self, now_ms: u64) {
         self.answer_ms = self.published_ms.map_or(0, |at_ms| span(at_ms, now_ms));
@@ -128,20 +128,20 @@ mod tests {
     /// Runs a publisher for an hour against a store that gathers. `next_ms` returns the time of the next message, from
     /// the times of the last one and of its answer. Returns the numbers of messages and of syncs.
     fn run(next_ms: impl Fn(u64, u64) -> u64) -> (u64, u64) {
-        let mut pace = Pace::default();
+        let mut pattern = PublishPattern::default();
         let mut now_ms = 0;
         let mut messages = 0;
         let mut syncs = 0;
         let mut unanswered = 0;
         let mut answer_ms = u64::MAX;
         while now_ms < HOUR_MS {
-            let wait_ms = if pace.on_publishes(now_ms, unanswered, 1) == Patience::Patient { GATHER_MS } else { 0 };
+            let wait_ms = if pattern.on_publishes(now_ms, unanswered, 1) == Patience::Patient { GATHER_MS } else { 0 };
             answer_ms = answer_ms.min(now_ms + wait_ms + SYNC_MS);
             now_ms = next_ms(now_ms, answer_ms);
             messages += 1;
             unanswered += 1;
             if answer_ms <= now_ms {
-                pace.on_answer(answer_ms);
+                pattern.on_answer(answer_ms);
                 unanswered = 0;
                 answer_ms = u64::MAX;
                 syncs += 1;
@@ -179,11 +179,11 @@ mod tests {
     #[test]
     fn sensors_with_timers_of_their_own_are_patient() {
         for period_ms in [200, 1_000, 60_000] {
-            let mut pace = Pace::default();
+            let mut pattern = PublishPattern::default();
             let mut patient = 0;
             for now_ms in (0..1_000).map(|number| number * period_ms) {
-                let is_patient = pace.on_publishes(now_ms, 0, 1) == Patience::Patient;
-                pace.on_answer(now_ms + SYNC_MS + if is_patient { GATHER_MS } else { 0 });
+                let is_patient = pattern.on_publishes(now_ms, 0, 1) == Patience::Patient;
+                pattern.on_answer(now_ms + SYNC_MS + if is_patient { GATHER_MS } else { 0 });
                 patient += u64::from(is_patient);
             }
             assert!(patient >= 990, "{period_ms} ms: {patient}");
@@ -192,9 +192,9 @@ mod tests {
 
     #[test]
     fn a_sensor_that_begins_to_send_a_backlog_is_not_kept_waiting() {
-        let mut pace = Pace::default();
-        pace.on_publishes(0, 0, 1);
-        assert_eq!(pace.on_publishes(1_000, 0, 3), Patience::Patient);
-        assert_eq!(pace.on_publishes(1_000, 3, 17), Patience::Impatient);
+        let mut pattern = PublishPattern::default();
+        pattern.on_publishes(0, 0, 1);
+        assert_eq!(pattern.on_publishes(1_000, 0, 3), Patience::Patient);
+        assert_eq!(pattern.on_publishes(1_000, 3, 17), Patience::Impatient);
     }
 }

@@ -28,7 +28,7 @@ pub(crate) const STATE: &str = "rule/";
 
 /// Rule of a node, with its state, counters and last messages.
 #[derive(Debug)]
-pub(crate) struct Member {
+pub(crate) struct RuleInstance {
     pub(crate) id: Arc<str>,
     /// State as stored by the node.
     pub(crate) table: Table,
@@ -52,7 +52,7 @@ pub(crate) struct Member {
     rule: RwLock<Arc<Rule>>,
 }
 
-impl Member {
+impl RuleInstance {
     pub(crate) fn new(node: &Node, rule: &Arc<Rule>) -> Self {
         let table = node.table(&format!("{STATE}{}", rule.id()));
         let read_at = table.foreign_changes().into();
@@ -172,7 +172,7 @@ impl Member {
     }
 
     /// Adds state changes to the draft for the store. The changes are already in effect.
-    pub(crate) fn note(&self, draft: &mut primer::internal::journal::Draft, changes: &[StateChange]) {
+    pub(crate) fn note(&self, draft: &mut primer::internal::storage::Draft, changes: &[StateChange]) {
         for StateChange { key, after, .. } in changes {
             if let Some(change) = self.table.change(key, after.as_deref()) {
                 draft.change(change);

@@ -8,8 +8,8 @@ use std::{
 use primer::internal::{
     cluster::session::MessageId,
     frontend::FoundRows,
-    journal::{QueueId, QueueState, RETAINED, StoreState, Stored, queues},
     log::FoundBatches,
+    storage::{QueueId, QueueState, RETAINED, StoreState, Stored, queues},
 };
 use primer_broker::schema::{self, IdentityRecord, Ids, ReplicaNote, SubscriptionRecord, WillRecord};
 use primer_core::{message::NEVER_MS, time::SteadyTime, topic};
@@ -18,7 +18,7 @@ use primer_mqtt::{codec::properties, session::SESSION_NEVER_EXPIRES};
 use super::{
     deadlines::Deadlines,
     format::{Base64, Destination, Message, Properties, Session, Share, Will},
-    queue_outward,
+    queue_export,
 };
 
 /// Returns a session of the store, and its number of invalid entries; `None` if the queue is not a session.
@@ -134,7 +134,7 @@ pub(super) fn destination(state: &StoreState, stored: &Stored<'_>, deadlines: De
             Some(Destination::Retained { position, qos, stamp: None })
         }
         [queues::QUEUE, ..] => {
-            queue_outward::place(queue_outward::name(queue)?, stored, deadlines).map(Destination::Queue)
+            queue_export::place(queue_export::name(queue)?, stored, deadlines).map(Destination::Queue)
         }
         _ => {
             let client_id = client_id(queue)?.to_owned();
@@ -231,7 +231,7 @@ impl<'a> Properties<'a> {
 
 /// Collects the destinations of each record, which a store returns one by one.
 #[derive(Default)]
-pub(super) struct Gathering {
+pub(super) struct Collector {
     pub(super) of_logs: FoundBatches,
     pub(super) rows: FoundRows,
     deadlines: Deadlines,
@@ -246,7 +246,7 @@ pub(super) struct Gathering {
     pub(super) left_out: u64,
 }
 
-impl Gathering {
+impl Collector {
     pub(super) fn new(deadlines: Deadlines, part: Option<usize>, superseded: HashSet<QueueId>) -> Self {
         Self { deadlines, part, superseded, ..Self::default() }
     }

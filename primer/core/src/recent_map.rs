@@ -5,7 +5,7 @@ use hashbrown::HashMap;
 
 /// Map that keeps at least the last `entries_max` entries of the last `age_ms_max`, and at most twice as much.
 #[derive(Debug)]
-pub struct Recent<V> {
+pub struct RecentMap<V> {
     young: HashMap<u64, V, FixedState>,
     old: HashMap<u64, V, FixedState>,
     entries_max: usize,
@@ -14,7 +14,7 @@ pub struct Recent<V> {
     begun_ms: u64,
 }
 
-impl<V> Recent<V> {
+impl<V> RecentMap<V> {
     /// Creates an empty map.
     #[must_use]
     pub fn new(entries_max: usize, age_ms_max: u64) -> Self {
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn entries_stay_for_one_generation_at_least_and_two_at_most() {
-        let mut recent = Recent::new(10, 1_000);
+        let mut recent = RecentMap::new(10, 1_000);
         (0..25).for_each(|key| *recent.renew(0, key, 0) += 1);
         let known = (0..25).filter(|key| recent.get(0, *key).is_some());
         assert_eq!(known.collect::<Vec<_>>(), (10..25).collect::<Vec<_>>());

@@ -7,7 +7,7 @@ use primer_core::properties::{Property, put};
 use super::{
     DumpError,
     format::{Destination, Line, Properties},
-    inward::Wrong,
+    import::LineError,
     lines::Lines,
     queue_lines::{Dead, QueuePlace, Sent},
 };
@@ -15,7 +15,7 @@ use super::{
 /// A message of a dump.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Perused<'a> {
+pub struct ScannedMessage<'a> {
     /// Topic of the message.
     pub topic: &'a str,
     /// Payload of the message.
@@ -27,13 +27,13 @@ pub struct Perused<'a> {
     /// QoS of the retained message; `None` if the message is not retained.
     pub retained: Option<u8>,
     /// Positions in queues.
-    pub places: Vec<PerusedPlace>,
+    pub places: Vec<ScannedPlace>,
 }
 
 /// Position of a message in a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PerusedPlace {
+pub struct ScannedPlace {
     /// Name of the queue.
     pub queue: String,
     /// Position in the queue.
@@ -67,7 +67,7 @@ pub struct PerusedPlace {
 ///
 /// # Errors
 /// Returns an error if the dump is invalid. Messages before the error have been passed to `each`.
-pub fn peruse(input: impl BufRead, each: &mut dyn FnMut(Perused<'_>) -> bool) -> Result<(), DumpError> {
+pub fn scan(input: impl BufRead, each: &mut dyn FnMut(ScannedMessage<'_>) -> bool) -> Result<(), DumpError> {
     let (mut lines, _) = Lines::begin(input)?;
     loop {
         let number = lines.number + 1;
@@ -77,7 +77,7 @@ pub fn peruse(input: impl BufRead, each: &mut dyn FnMut(Perused<'_>) -> bool) ->
         let mut places = Vec::new();
         for to in message.to {
             match to {
-                Destination::Queue(place) => places.push(perused(place)),
+                Destination::Queue(place) => places.push(scanned(place)),
                 Destination::Retained { qos, .. } => retained = Some(qos),
                 Destination::Session { .. } => {}
             }
@@ -85,12 +85,12 @@ pub fn peruse(input: impl BufRead, each: &mut dyn FnMut(Perused<'_>) -> bool) ->
         if retained.is_none() && places.is_empty() {
             continue;
         }
-        let properties = encoded(&message.properties).map_err(|Wrong { says, expected }| DumpError::Line {
+        let properties = encoded(&message.properties).map_err(|LineError { says, expected }| DumpError::Line {
             line: number,
             says,
             expected: expected.to_owned(),
         })?;
-        let goes_on = each(Perused {
+        let goes_on = each(ScannedMessage {
             topic: &message.topic,
             payload: &message.payload.0,
             properties: &properties,
@@ -104,12 +104,12 @@ pub fn peruse(input: impl BufRead, each: &mut dyn FnMut(Perused<'_>) -> bool) ->
     }
 }
 
-fn perused(place: QueuePlace) -> PerusedPlace {
+fn scanned(place: QueuePlace) -> ScannedPlace {
     let QueuePlace {
         name, position, priority, published_unix_ms, expires_unix_ms, publisher, key, id, dead, user, ..
     } = place;
     let Sent { qos, retain, hops } = place.sent.unwrap_or(Sent { qos: 1, retain: false, hops: 0 });
-    PerusedPlace {
+    ScannedPlace {
         queue: name,
         position,
         priority,
@@ -126,7 +126,7 @@ fn perused(place: QueuePlace) -> PerusedPlace {
     }
 }
 
-fn encoded(properties: &Properties<'_>) -> Result<Vec<u8>, Wrong> {
+fn encoded(properties: &Properties<'_>) -> Result<Vec<u8>, LineError> {
     let Properties { payload_format, content_type, response_topic, correlation_data, user } = properties;
     let mut out = Vec::new();
     let mut all: Vec<Property<'_>> = Vec::new();
@@ -138,7 +138,7 @@ fn encoded(properties: &Properties<'_>) -> Result<Vec<u8>, Wrong> {
     if all.into_iter().all(|property| put(&mut out, property)) {
         return Ok(out);
     }
-    Err(Wrong { says: "a property that is too long".to_owned(), expected: "no more than 65,535 bytes" })
+    Err(LineError { says: "a property that is too long".to_owned(), expected: "no more than 65,535 bytes" })
 }
 
 #[cfg(test)]
@@ -169,7 +169,7 @@ mod tests {
             crc32c::crc32c(dump.as_bytes())
         );
         let mut count = 0;
-        let mut look = |message: Perused<'_>| {
+        let mut look = |message: ScannedMessage<'_>| {
             count += 1;
             assert_eq!((message.topic, message.payload, message.retained), ("a/b", &b"42"[..], Some(1)));
             assert_eq!(Properties::of(message.properties).user("unit"), Some("bar"));
@@ -180,8 +180,8 @@ mod tests {
             assert_eq!(place.dead, Some(("o".to_owned(), "rule".to_owned(), 2)));
             true
         };
-        peruse(format!("{dump}{end}").as_bytes(), &mut look).unwrap();
-        assert!(matches!(peruse(dump.as_bytes(), &mut look), Err(DumpError::CutOff { line: 4 })));
+        scan(format!("{dump}{end}").as_bytes(), &mut look).unwrap();
+        assert!(matches!(scan(dump.as_bytes(), &mut look), Err(DumpError::CutOff { line: 4 })));
         assert_eq!(count, 2);
     }
 }
