@@ -205,30 +205,6 @@ pub(super) fn properties(bytes: &[u8]) -> Option<Properties<'_>> {
     properties::Properties::of_message(bytes).ok().map(Properties::of)
 }
 
-impl<'a> Properties<'a> {
-    /// Selects the properties that are forwarded to subscribers.
-    pub(super) fn of(all: properties::Properties<'a>) -> Self {
-        Self {
-            payload_format: all.payload_format(),
-            content_type: all.content_type().map(Cow::Borrowed),
-            response_topic: all.response_topic().map(Cow::Borrowed),
-            correlation_data: all.correlation_data().map(|data| Base64(Cow::Borrowed(data))),
-            user: all.user_properties().map(|(name, value)| (Cow::Borrowed(name), Cow::Borrowed(value))).collect(),
-        }
-    }
-
-    fn into_owned(self) -> Properties<'static> {
-        let text = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
-        Properties {
-            payload_format: self.payload_format,
-            content_type: self.content_type.map(text),
-            response_topic: self.response_topic.map(text),
-            correlation_data: self.correlation_data.map(|data| Base64(Cow::Owned(data.0.into_owned()))),
-            user: self.user.into_iter().map(|(name, value)| (text(name), text(value))).collect(),
-        }
-    }
-}
-
 /// Collects the destinations of each record, which a store returns one by one.
 #[derive(Default)]
 pub(super) struct Collector {

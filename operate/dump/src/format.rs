@@ -7,6 +7,7 @@ use std::{borrow::Cow, collections::BTreeMap, fmt};
 
 use base64::{Engine, display::Base64Display, engine::general_purpose::STANDARD};
 use primer_broker::schema::{IdentityRecord, SubscriptionRecord};
+use primer_mqtt::codec::properties;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{
@@ -239,9 +240,31 @@ pub(super) struct End {
     pub(super) crc32c: String,
 }
 
-impl Properties<'_> {
+impl<'a> Properties<'a> {
+    /// Selects the properties that are forwarded to subscribers.
+    pub(super) fn of(all: properties::Properties<'a>) -> Self {
+        Self {
+            payload_format: all.payload_format(),
+            content_type: all.content_type().map(Cow::Borrowed),
+            response_topic: all.response_topic().map(Cow::Borrowed),
+            correlation_data: all.correlation_data().map(|data| Base64(Cow::Borrowed(data))),
+            user: all.user_properties().map(|(name, value)| (Cow::Borrowed(name), Cow::Borrowed(value))).collect(),
+        }
+    }
+
     fn is_empty(&self) -> bool {
         *self == Properties::default()
+    }
+
+    pub(super) fn into_owned(self) -> Properties<'static> {
+        let text = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
+        Properties {
+            payload_format: self.payload_format,
+            content_type: self.content_type.map(text),
+            response_topic: self.response_topic.map(text),
+            correlation_data: self.correlation_data.map(|data| Base64(Cow::Owned(data.0.into_owned()))),
+            user: self.user.into_iter().map(|(name, value)| (text(name), text(value))).collect(),
+        }
     }
 }
 
@@ -277,4 +300,15 @@ impl<'de> Deserialize<'de> for Base64<'_> {
         }
         deserializer.deserialize_str(Visitor).map(|bytes| Self(Cow::Owned(bytes)))
     }
+}
+
+/// Error in a line.
+#[derive(Debug)]
+pub(super) struct LineError {
+    pub(super) says: String,
+    pub(super) expected: &'static str,
+}
+
+pub(super) fn line_error(says: impl Into<String>, expected: &'static str) -> LineError {
+    LineError { says: says.into(), expected }
 }

@@ -1,26 +1,21 @@
 //! Conversion of keyed tables between a store and the lines of a dump, one line for each row. A dump has neither the
 //! deletions nor the stamps of a cluster.
 
-use std::collections::HashSet;
-
 use primer::{
     internal::{
-        frontend::{FoundRows, KeyedRow, keyed_name, read_keyed_name},
+        frontend::{FoundRows, read_keyed_name},
         storage::StoreState,
     },
     limits::{TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX},
 };
 
-use super::{
-    format::{Base64, Row},
-    import::{Importer, KeyedTarget, LineError, line_error},
-};
+use super::format::{Base64, LineError, Row, line_error};
 
 /// Maximum number of bytes of a value. A node with the smallest disk budget can still write such a row.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
 impl Row<'_> {
-    fn check(&self) -> Result<(), LineError> {
+    pub(super) fn check(&self) -> Result<(), LineError> {
         let Self { table, key, value } = self;
         if table.len() > TABLE_NAME_BYTES_MAX {
             return Err(line_error(
@@ -41,30 +36,6 @@ impl Row<'_> {
             let says = format!("the value of {key:?} in the table {table:?} has {} bytes", value.0.len());
             return Err(line_error(says, "1,048,576 at most"));
         }
-        Ok(())
-    }
-}
-
-impl Importer {
-    pub(super) fn has_row(&self, row: &Row<'_>) -> bool {
-        self.keyed_tables.get(&*row.table).is_some_and(|target| target.keys.contains(&*row.key))
-    }
-
-    /// Checks the limits of a row and that its key is unique, and adds the row to the new store.
-    pub(super) fn row(&mut self, row: &Row<'_>) -> Result<(), LineError> {
-        row.check()?;
-        let Row { table, key, value } = row;
-        if self.has_row(row) {
-            let says = format!("the row {key:?} of the table {table:?} was there before");
-            return Err(line_error(says, "a key, once in a table"));
-        }
-        let (name, mut target) = self.keyed_tables.remove_entry(&**table).unwrap_or_else(|| {
-            ((**table).into(), KeyedTarget { queue: self.define(keyed_name(table)), keys: HashSet::new() })
-        });
-        let content = KeyedRow { key, stamp: None, value: Some(&value.0) }.encode();
-        self.record(target.queue, target.keys.len() as u64, &content);
-        target.keys.insert((**key).into());
-        self.keyed_tables.insert(name, target);
         Ok(())
     }
 }

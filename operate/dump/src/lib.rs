@@ -23,7 +23,6 @@ mod logs;
 mod merge;
 mod mosquitto;
 mod queue_export;
-mod queue_import;
 mod queue_lines;
 mod restore;
 mod scan;

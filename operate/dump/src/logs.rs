@@ -17,8 +17,9 @@ use primer_core::message::{NEVER_MS, Parts};
 use super::{
     DumpError,
     format::{Base64, Log, Record},
-    import::{self, LineError, line_error},
+    import,
 };
+use crate::format::{LineError, line_error};
 
 pub(super) fn line(header: &LogHeader, epoch: Option<u64>) -> Log<'_> {
     let entries = header.entries.iter().map(|(key, value)| (key.clone(), Base64(Cow::Borrowed(value)))).collect();

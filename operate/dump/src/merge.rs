@@ -1,5 +1,5 @@
 //! Merge of an existing store into a restored one. Existing data is kept if the dump has nothing of the same name;
-//! queues with the same name are united by `queue_import`.
+//! queues with the same name are united by `import`.
 
 use std::collections::{BTreeMap, HashSet};
 

@@ -17,7 +17,7 @@ use super::{
     DumpError, Progress, Redact, export,
     format::Line,
     gzip::{open_file, unpack},
-    import::{Importer, LineError},
+    import::Importer,
     keyed,
     lines::Lines,
     logs,
@@ -25,6 +25,7 @@ use super::{
     queue_export, tables,
     union::{Take, Union},
 };
+use crate::format::LineError;
 
 /// Source of a dump.
 pub enum Source {

@@ -7,10 +7,10 @@ use primer_core::properties::{Property, put};
 use super::{
     DumpError,
     format::{Destination, Line, Properties},
-    import::LineError,
     lines::Lines,
     queue_lines::{Dead, QueuePlace, Sent},
 };
+use crate::format::LineError;
 
 /// A message of a dump.
 #[derive(Debug, Clone, PartialEq, Eq)]

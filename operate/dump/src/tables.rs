@@ -5,17 +5,16 @@ use std::{borrow::Cow, collections::HashSet};
 use primer::{
     internal::{
         frontend::QUEUE_DEFINITIONS,
-        storage::{Change, QueueState, StoreState, read_table_name, table_name},
+        storage::{QueueState, StoreState, read_table_name},
     },
-    limits::{TABLE_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
+    limits::{TABLE_KEY_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
 };
 use primer_broker::{accounts, restore_hold};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    DumpError, Redact,
-    format::Base64,
-    import::{Importer, LineError, line_error},
+    Redact,
+    format::{Base64, LineError, line_error},
 };
 
 /// A table. The largest table fits on a single line of about 12 MB.
@@ -120,50 +119,7 @@ fn table_of(queue: &QueueState) -> Option<(Table<'_>, u64)> {
     Some((table, left_out))
 }
 
-impl Importer {
-    pub(super) fn has_table(&self, name: &str) -> bool {
-        self.tables.contains(name)
-    }
-
-    /// Checks the limits of a table, and that its name and keys are unique.
-    pub(super) fn check_table(&self, table: &Table<'_>) -> Result<(), LineError> {
-        const ONCE: &str = "a name of 255 bytes at most, once in a dump";
-        let name = &*table.name;
-        if name.len() > TABLE_NAME_BYTES_MAX {
-            return Err(line_error(format!("a table with a name of {} bytes", name.len()), ONCE));
-        }
-        if self.has_table(name) {
-            return Err(line_error(format!("the table {name:?} was there before"), ONCE));
-        }
-        let mut keys: HashSet<&str> = HashSet::with_capacity(table.entries.len());
-        for Entry { key, value } in &table.entries {
-            check_entry(name, key, &value.0)?;
-            if !keys.insert(key) {
-                let says = format!("the key {key:?} of the table {name:?} was there before");
-                return Err(line_error(says, "a key, once in a table"));
-            }
-        }
-        let bytes = table.bytes();
-        if bytes > TABLE_BYTES_MAX {
-            let says = format!("the table {name:?} has {bytes} bytes");
-            return Err(line_error(says, "8,388,608 at most, keys and values together"));
-        }
-        Ok(())
-    }
-
-    /// Writes a table to the new store.
-    pub(super) fn table(&mut self, table: &Table<'_>) -> Result<(), DumpError> {
-        let queue = self.define(table_name(&table.name));
-        for Entry { key, value } in &table.entries {
-            self.change(Change::Put { queue, key: key.as_bytes().into(), value: (*value.0).into() });
-            self.write()?;
-        }
-        self.tables.insert((*table.name).into());
-        Ok(())
-    }
-}
-
-fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), LineError> {
+pub(super) fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), LineError> {
     if key.is_empty() || key.len() > TABLE_KEY_BYTES_MAX {
         return Err(line_error(format!("the table {table:?} has a key of {} bytes", key.len()), "1 to 1,024 bytes"));
     }
@@ -177,6 +133,10 @@ fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), LineError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use primer::{
+        internal::storage::table_name,
+        limits::{TABLE_BYTES_MAX, TABLE_NAME_BYTES_MAX},
+    };
 
     #[test]
     fn a_table_goes_there_and_back() {
