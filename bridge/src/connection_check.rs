@@ -19,14 +19,14 @@ use crate::{
 };
 
 /// Time for all addresses, within which a client of the commands still waits.
-const PATIENCE: Duration = Duration::from_secs(24);
+const TIMEOUT: Duration = Duration::from_secs(24);
 
 pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
     let plan = bridge.orders.borrow().plan.clone();
     let mut steps = Vec::new();
     for (address, endpoint) in plan.endpoints.iter().enumerate() {
         let mut texts = Vec::new();
-        let until = Instant::now() + PATIENCE / plan.endpoints.len() as u32;
+        let until = Instant::now() + TIMEOUT / plan.endpoints.len() as u32;
         let tried = timeout_at(until, try_one(bridge, &plan, address, &mut texts)).await;
         let fault = tried.unwrap_or_else(|_| Err("no answer in time".to_owned())).err();
         let all = texts.into_iter().map(|text| (true, text)).chain(fault.map(|text| (false, text)));
@@ -68,7 +68,7 @@ async fn try_one(bridge: &Bridge, plan: &Arc<Plan>, address: usize, steps: &mut 
         Remote::Postgres(_) => "the database accepts the login, and the table takes rows",
         Remote::Kafka { .. } => "Kafka accepts the connection, and names its brokers",
     };
-    Target { plan: Arc::clone(plan), address, dialer: Arc::clone(&bridge.dialer), patience: PATIENCE }.open().await?;
+    Target { plan: Arc::clone(plan), address, dialer: Arc::clone(&bridge.dialer), patience: TIMEOUT }.open().await?;
     steps.push(text.to_owned());
     Ok(())
 }

@@ -208,7 +208,7 @@ impl Caller<'_> {
                 }
             }
         };
-        let patience = self.endpoint.server.patience.unwrap_or(primer_dial::CONNECT_PATIENCE);
+        let patience = self.endpoint.server.patience.unwrap_or(primer_dial::CONNECT_TIMEOUT);
         let silent = |_| {
             Rebuff::Closed(format!(
                 "the remote accepts the connection, and sends no CONNACK in {} s",

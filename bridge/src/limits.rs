@@ -100,7 +100,7 @@ pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// Number of time-outs in a row that each halve the batch and double the patience.
 pub(crate) const SLOWNESS_MAX: u32 = 5;
 /// Time for the body of a response, after the status has decided.
-pub(crate) const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Times after the return of a node at which a disconnected bridge tries again. The election is usually over by the
 /// first.

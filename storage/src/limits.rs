@@ -267,7 +267,7 @@ pub const GROUP_BYTES_WORTH: usize = 160 << 10;
 pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// Time that publishers wait for an eviction. Later messages are refused.
-pub(crate) const ROOM_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause before a request that did not free enough space is repeated.
 pub(crate) const ROOM_REST: Duration = Duration::from_secs(1);

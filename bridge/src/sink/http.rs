@@ -20,7 +20,7 @@ use crate::{
     definition::Body,
     endpoint::{Endpoint, Remote},
     handshake,
-    limits::{RESPONSE_BYTES, RESPONSE_PATIENCE, RETRY_AFTER_MAX},
+    limits::{RESPONSE_BYTES, RESPONSE_TIMEOUT, RETRY_AFTER_MAX},
     plan::Plan,
 };
 
@@ -115,7 +115,7 @@ async fn exchange(
         Ok(Err(error)) => return Err((format!("the request has failed: {error}"), false)),
         Err(_) => return Err(("the remote has not answered a request in time (ack_timeout)".to_owned(), true)),
     };
-    let body = timeout(RESPONSE_PATIENCE, read_body(body, RESPONSE_BYTES.0)).await.ok().and_then(Result::ok);
+    let body = timeout(RESPONSE_TIMEOUT, read_body(body, RESPONSE_BYTES.0)).await.ok().and_then(Result::ok);
     let connection = body.is_some().then_some(connection);
     let body = body.unwrap_or_default();
     let text = String::from_utf8_lossy(&body[..body.len().min(RESPONSE_BYTES.1)]).trim().escape_debug().to_string();

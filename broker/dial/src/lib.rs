@@ -29,7 +29,7 @@ pub mod url;
 mod websocket;
 
 /// Timeout for a connection to one address, and for the answer of a proxy.
-pub const CONNECT_PATIENCE: Duration = Duration::from_secs(30);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Bytes that may wait in a socket before they are sent for the first time.
 #[cfg(target_os = "linux")]
@@ -54,7 +54,7 @@ pub struct Server {
     pub proxy: Option<Url>,
     /// TLS options.
     pub tls: Tls,
-    /// Time limit for each step of opening a connection; [`CONNECT_PATIENCE`] if this is `None`.
+    /// Time limit for each step of opening a connection; [`CONNECT_TIMEOUT`] if this is `None`.
     pub patience: Option<Duration>,
     /// Time after which the system gives up a TCP connection whose other end does not answer.
     pub dead_after: Option<Duration>,
@@ -196,7 +196,7 @@ impl Server {
 /// # Errors
 /// Returns an error with the reason and a remedy.
 pub async fn open(server: &Server, tls: Option<&tls::Config>) -> Result<Link, LinkError> {
-    let patience = server.patience.unwrap_or(CONNECT_PATIENCE);
+    let patience = server.patience.unwrap_or(CONNECT_TIMEOUT);
     let link: Link = match (&server.unix, &server.proxy) {
         (Some(path), _) => {
             let stream = UnixStream::connect(path).await;
@@ -228,7 +228,7 @@ pub async fn open(server: &Server, tls: Option<&tls::Config>) -> Result<Link, Li
 /// Connects to the first address that accepts.
 async fn connect(host: &str, port: u16, server: &Server) -> Result<TcpStream, LinkError> {
     let bind = server.bind;
-    let patience = server.patience.unwrap_or(CONNECT_PATIENCE);
+    let patience = server.patience.unwrap_or(CONNECT_TIMEOUT);
     let name = |why: String| LinkError::Name { host: host.to_owned(), why };
     let found = timeout(patience, lookup_host((host, port))).await;
     let found = found.map_err(|_| name(format!("the name server has not answered in {} s", patience.as_secs())))?;

@@ -39,4 +39,4 @@ pub(crate) const EVICTED_SHARE: usize = 10;
 pub(crate) const PURGE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Part of a request's time limit after which a connection that was idle is suspect, and a new one is tried beside it.
-pub(crate) const IDLE_PATIENCE_PART: u32 = 4;
+pub(crate) const IDLE_TIMEOUT_PART: u32 = 4;

@@ -23,7 +23,7 @@ use primer_dial::{
 use tokio::time::timeout;
 
 use crate::{
-    limits::{DOCUMENT_BYTES_MAX, IDLE_MAX, IDLE_PATIENCE_PART},
+    limits::{DOCUMENT_BYTES_MAX, IDLE_MAX, IDLE_TIMEOUT_PART},
     options::OptionError,
 };
 
@@ -132,7 +132,7 @@ impl Service {
             let Some(known) = self.take_idle() else { return anew.await };
             // A server closes an idle connection at any time, and a router may have forgotten it without a word.
             let mut first = pin!(self.exchange(known, request()?));
-            match timeout(time_limit / IDLE_PATIENCE_PART, &mut first).await {
+            match timeout(time_limit / IDLE_TIMEOUT_PART, &mut first).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(_)) => return anew.await,
                 Err(_) => self.idle.lock().clear(), // the others are at least as old

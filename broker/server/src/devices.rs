@@ -106,7 +106,7 @@ impl DeviceHost {
     /// Disconnects a client without its will, and ends its session with all messages, if the session is at
     /// this node.
     pub async fn end_session(&self, client_id: &str) {
-        const PATIENCE: Duration = Duration::from_secs(5);
+        const TIMEOUT: Duration = Duration::from_secs(5);
         let Some(session) = self.0.registry.get(client_id) else { return };
         let connection = {
             let mut state = session.lock();
@@ -121,7 +121,7 @@ impl DeviceHost {
             state.connections.current()
         };
         let is_over = session.until(|state| state.is_free() || state.connections.current() != connection);
-        if tokio::time::timeout(PATIENCE, is_over).await.is_ok() && session.lock().is_free() {
+        if tokio::time::timeout(TIMEOUT, is_over).await.is_ok() && session.lock().is_free() {
             // The caller waits for the commit.
             let _ = end::end_session(&self.0, &session);
         }

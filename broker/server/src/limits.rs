@@ -73,7 +73,7 @@ pub(crate) const CERTIFICATE_DAYS_WARNED: i64 = 14;
 pub(crate) const DENIALS_A_SECOND_MAX: u32 = 10;
 
 /// Time for which a login at a new node waits for the accounts, once another node has answered.
-pub(crate) const ACCOUNTS_PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of log lines per minute about a client that connects repeatedly, or about an address that is denied.
 pub(crate) const REPEATS_TOLD_MAX: u32 = 10;
@@ -109,7 +109,7 @@ pub(crate) const RESERVE_PART: usize = 128;
 pub(crate) const RELIEF_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum wait for other nodes at the end of a connection. Nodes that do not answer are given up after 0.8 seconds.
-pub(crate) const NODES_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const NODES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number of random bytes in an assigned client identifier, written as hexadecimal digits.
 pub(crate) const ASSIGNED_ID_BYTES: usize = 12;
@@ -234,7 +234,7 @@ pub(crate) const CONTROL_TASKS_MAX: usize = 16;
 pub(crate) const CONTROL_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Maximum time that a connection waits at its end until the store has settled its publishes.
-pub(crate) const STORE_PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of certificates in a handshake. Chains have a few, and the size of a handshake is limited.
 pub(crate) const CHAIN_MAX: usize = 16;
@@ -286,10 +286,10 @@ pub(crate) const EXPIRY_GRACE_MS: u64 = 3_600_000;
 pub(crate) const HEALS_KEPT_MAX: usize = 32;
 
 /// Maximum wait of a CONNECT for each step of a move. Only a node that is slow and not silent takes so long.
-pub(crate) const MOVE_PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const MOVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum wait of the commands `drain` and `leave`.
-pub(crate) const DRAIN_PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum number of pages of messages on their way to other nodes.
 pub(crate) const FETCHES_MAX: usize = 16;
@@ -395,7 +395,7 @@ pub(crate) const AUDIT_SERIES_MAX: usize = 500;
 pub(crate) const AUDIT_SERIES_OF_ADDRESS_MAX: usize = 50;
 
 /// Time for which the answer to a change waits for its entry in the audit trail to be durable.
-pub(crate) const AUDIT_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const AUDIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of users that commands can make. Each change reads all of them; a fleet belongs in the registry.
 pub(crate) const MANAGED_USERS_MAX: usize = 5_000;

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Time after which a dry run takes no further messages.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of differing calls of a rule in an answer.
 const CASES_MAX: usize = 5;
@@ -61,7 +61,7 @@ impl Trial {
 
     /// Fetches the last messages of the script's rules from all nodes.
     pub(super) async fn gather(&mut self, shared: &Shared) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         for instance in shared.instances() {
             if self.typed.is_none() && instance.rule().file() == self.name && Instant::now() < end {
                 let messages = cluster_history::of_cluster(shared, &instance.id, self.last).await;
@@ -77,7 +77,7 @@ impl Trial {
         let old = Arc::clone(&active.ruleset);
         let new = active.check(shared, &[candidate]).map_err(|errors| errors.to_string())?;
         drop(active);
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         let mut seen = BTreeSet::new();
         let rules =
             old.rules().iter().chain(new.rules()).filter(|rule| rule.file() == self.name && seen.insert(rule.id()));

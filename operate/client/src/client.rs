@@ -27,7 +27,7 @@ use tokio::{
 use crate::{
     complain,
     failure::Failure,
-    limits::{FAREWELL_PATIENCE, READ_BYTES, RECONNECT_DELAY},
+    limits::{FAREWELL_TIMEOUT, READ_BYTES, RECONNECT_DELAY},
     options::Options,
     printer,
 };
@@ -208,7 +208,7 @@ impl<'a> Client<'a> {
             }
             while self.step().await.is_ok() {}
         };
-        let _ = timeout(FAREWELL_PATIENCE, ending).await;
+        let _ = timeout(FAREWELL_TIMEOUT, ending).await;
         Ok(())
     }
 

@@ -19,7 +19,7 @@ pub(crate) const PAYLOAD_BYTES_MAX: usize = 268_435_455;
 pub(crate) const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// Time for the broker to close the connection after DISCONNECT.
-pub(crate) const FAREWELL_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number of publishes in flight.
 pub(crate) const INFLIGHT_MAX: u16 = 20;

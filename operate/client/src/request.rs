@@ -8,7 +8,7 @@ use crate::{
     arguments::Request,
     client::{Client, ClientEvent, until},
     failure::Failure,
-    limits::FAREWELL_PATIENCE,
+    limits::FAREWELL_TIMEOUT,
     options::Options,
     printer,
     publish::{Refusals, stop_for},
@@ -58,7 +58,7 @@ pub(crate) async fn run(options: &Options, arguments: &Request) -> Result<(), Fa
             () = until(end) => break (Err(Failure::TimedOut), ReasonCode::DISCONNECT_WITH_WILL),
         }
     };
-    client.goodbye(reason, Some(FAREWELL_PATIENCE)).await?;
+    client.goodbye(reason, Some(FAREWELL_TIMEOUT)).await?;
     result
 }
 

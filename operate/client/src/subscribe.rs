@@ -19,7 +19,7 @@ use crate::{
     client::{Client, ClientEvent, until},
     complain,
     failure::Failure,
-    limits::FAREWELL_PATIENCE,
+    limits::FAREWELL_TIMEOUT,
     options::Options,
     printer,
     publish::{Refusals, complain_of_loss, stop_for},
@@ -58,7 +58,7 @@ pub(crate) async fn run(options: &Options, arguments: &Subscribe) -> Result<(), 
             () = until(end) => break (Err(Failure::TimedOut), ReasonCode::DISCONNECT_WITH_WILL),
         }
     };
-    client.goodbye(reason, Some(FAREWELL_PATIENCE)).await?;
+    client.goodbye(reason, Some(FAREWELL_TIMEOUT)).await?;
     result
 }
 

@@ -19,14 +19,14 @@ use crate::{
     ledger::{Ledger, Route},
     plant::Plant,
     screen::Screen,
-    site::{CLOUD, FIRST, LOG, SECOND, START_PATIENCE, Site},
+    site::{CLOUD, FIRST, LOG, SECOND, START_TIMEOUT, Site},
 };
 
 const TICK: Duration = Duration::from_millis(250);
 /// Length of an outage: enough for its alarm to appear.
 const OUTAGE: Duration = Duration::from_secs(20);
 /// Time without an arrival after which the last count gives up.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const KEYS: &str = "Kill or start: 1, 2 a node, u the uplink.  d: dashboard link.  q: quit";
 
 pub(crate) struct Show {
@@ -185,7 +185,7 @@ impl Show {
         let _ = timeout(Duration::from_secs(3), std::mem::take(&mut self.devices).join_all()).await;
         let mut missing = usize::MAX;
         let mut arrived_at = Instant::now();
-        while missing > 0 && arrived_at.elapsed() < SETTLE_PATIENCE {
+        while missing > 0 && arrived_at.elapsed() < SETTLE_TIMEOUT {
             self.tend_brokers(Some(Duration::from_secs(1)))?;
             sleep(TICK).await;
             let ledger = self.ledger.lock();
@@ -200,7 +200,7 @@ impl Show {
         self.screen.say(&format!("\n{}\n", ledger.table().join("\n")))?;
         ensure!(
             ledger.missing() == 0,
-            "{} deliveries of acknowledged messages are missing, after {SETTLE_PATIENCE:?} of waiting",
+            "{} deliveries of acknowledged messages are missing, after {SETTLE_TIMEOUT:?} of waiting",
             ledger.missing()
         );
         ensure!(!ledger.is_empty(), "the brokers have acknowledged no message");
@@ -225,7 +225,7 @@ async fn start_consumers(site: &Site, queue: &str, ledger: &Arc<Mutex<Ledger>>) 
     ] {
         let (sender, subscribed) = oneshot::channel();
         tasks.spawn(Consumer { name, route, filter, ports }.run(Arc::clone(ledger), sender));
-        timeout(START_PATIENCE, subscribed)
+        timeout(START_TIMEOUT, subscribed)
             .await
             .with_context(|| format!("the client {name} could not subscribe"))??;
     }

@@ -23,7 +23,7 @@ pub(crate) const CLOUD: usize = 2;
 pub(crate) const LOG: &str = "history";
 
 /// Time for each step of the start, on a busy machine.
-pub(crate) const START_PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Running brokers. Dropping the value kills them, and removes their files.
 pub(crate) struct Site {
@@ -129,7 +129,7 @@ impl Site {
 
     /// Repeats a command until it succeeds.
     async fn insist(&mut self, index: usize, words: &str) -> anyhow::Result<String> {
-        let end = Instant::now() + START_PATIENCE;
+        let end = Instant::now() + START_TIMEOUT;
         loop {
             let outcome = self.run(index, words).await;
             if outcome.is_ok() || Instant::now() >= end {

@@ -81,7 +81,7 @@ pub const PROBE_MS: u64 = 2_000;
 pub const PROBE_MS_MAX: u64 = 60_000;
 
 /// Time for the reply to a probe before the silence begins to count, in milliseconds. A modem has to wake up first.
-pub const PROBE_PATIENCE_MS: u64 = 1_000;
+pub const PROBE_TIMEOUT_MS: u64 = 1_000;
 
 /// Replaces [`EXCHANGE_MS`] for the comparisons in a WAN, in milliseconds.
 pub const WAN_EXCHANGE_MS: u64 = 300_000;
@@ -116,7 +116,7 @@ pub const WAKING_MS_MAX: u64 = 4_500;
 pub const HEALING_MS: u64 = 2_000;
 
 /// Time after the return of a node at which a merge counts as over even if messages are missing, in milliseconds.
-pub const HEAL_PATIENCE_MS: u64 = 60_000;
+pub const HEAL_TIMEOUT_MS: u64 = 60_000;
 
 /// Interval of the heartbeats that carry the times of a node, in milliseconds. In each heartbeat, they would raise the
 /// traffic of an idle cluster by a third.
@@ -193,13 +193,13 @@ pub const GAP_GRACE_MS: u64 = 50;
 
 /// Time after which a replica goes on without a message that no reachable node holds, in milliseconds. The publisher's
 /// node holds an unanswered message after [`QUIET_MS`] and one tick.
-pub const GAP_PATIENCE_MS: u64 = QUIET_MS + MESH_TICK_MS + 2 * GAP_GRACE_MS;
+pub const GAP_TIMEOUT_MS: u64 = QUIET_MS + MESH_TICK_MS + 2 * GAP_GRACE_MS;
 
 /// Time for which a replica waits for the answer of a node that is not silent, in milliseconds.
-pub const ASK_PATIENCE_MS: u64 = 3_000;
+pub const ASK_TIMEOUT_MS: u64 = 3_000;
 
 /// Time for which a replica waits for the next requested message, in milliseconds. Many sessions share one link.
-pub const FETCH_PATIENCE_MS: u64 = 30_000;
+pub const FETCH_TIMEOUT_MS: u64 = 30_000;
 
 /// Pause between two offers to a holder that lacks messages, in milliseconds. A holder may be without room for days.
 pub const OFFER_PAUSE_MS: Backoff<u64> = Backoff { first: 500, max: 8_000 };
@@ -229,7 +229,7 @@ pub const PAGE_BYTES_MAX: usize = 256 << 10;
 pub const WINDOW_BYTES_MAX: usize = 1 << 20;
 
 /// Time for which publishers wait for a node that lacks older messages of a queue, in milliseconds.
-pub const BACKLOG_PATIENCE_MS: u64 = 1_000;
+pub const BACKLOG_TIMEOUT_MS: u64 = 1_000;
 
 /// Longest time for which a leader hides the ends of messages from nodes that answer, in milliseconds. These nodes
 /// keep the messages meanwhile, and a full one never takes the results.
@@ -246,7 +246,7 @@ pub const FULL_HAND_OVER_MS: u64 = 5_000;
 
 /// Time for which a node keeps the copies of a queue after it has ceased to be a holder, in milliseconds. It needs them
 /// again if the cause was a node that has come and gone.
-pub const SURPLUS_PATIENCE_MS: u64 = 10_000;
+pub const SURPLUS_TIMEOUT_MS: u64 = 10_000;
 
 /// Shortest pause between two updates that only tell the progress of a queue to a node that is no holder, in
 /// milliseconds.
@@ -273,7 +273,7 @@ pub const AGREEMENT_MS: u64 = 5_000;
 pub const UNSTEADY_MS: u64 = 30_000;
 
 /// Time for which a publisher waits for an unsteady node, in milliseconds. The wait ends within twice that time.
-pub const UNSTEADY_PATIENCE_MS: u64 = 100;
+pub const UNSTEADY_TIMEOUT_MS: u64 = 100;
 
 /// Number of waits for copies between two searches for publishers that have left.
 pub const PRUNE_INTERVAL: u64 = 4_096;

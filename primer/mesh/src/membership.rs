@@ -17,7 +17,7 @@ use crate::{
     copies::placement::{Candidate, View},
     id::NodeId,
     limits::{
-        ASLEEP_MS, GRACE_PERIOD_MS, HEAL_PATIENCE_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS,
+        ASLEEP_MS, GRACE_PERIOD_MS, HEAL_TIMEOUT_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS,
         SLOW_MS, WAKING_MS, WAKING_MS_MAX,
     },
 };
@@ -162,7 +162,7 @@ impl Membership {
         let may_dispatch = |member: &&ObservedMember| !member.is_witness && !member.candidate.is_draining;
         self.absent_dispatchers = members.iter().filter(may_dispatch).filter(|member| !member.is_steady).count();
         // On a thin link, the news of a cut takes long. A link that never catches up must not hold up the others.
-        if *has_backlog && now_ms < self.healing_until_ms.min(self.returned_ms + HEAL_PATIENCE_MS) {
+        if *has_backlog && now_ms < self.healing_until_ms.min(self.returned_ms + HEAL_TIMEOUT_MS) {
             self.healing_until_ms = now_ms + HEALING_MS;
         }
 

@@ -13,10 +13,10 @@ pub const COPIES_DISK_PERCENT: u64 = 60;
 
 /// Time in which the leader of a queue has to answer another node. Covers a take-over, and a page from a slow disk. A
 /// move may take longer once it has begun.
-pub const QUERY_PATIENCE: Duration = Duration::from_secs(15);
+pub const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time after which an answer about the cluster goes without a node. The first overview of a node takes a second.
-pub const CALL_PATIENCE: Duration = Duration::from_secs(3);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Size of an allocation that the copies of small messages share on their way to another node.
 pub(crate) const COPIES_BUFFER_BYTES: usize = 1024;

@@ -17,7 +17,7 @@ use crate::{
     nemesis::Nemesis,
     schedule::{BEGIN, Fault, Schedule, Workload},
     survey::Survey,
-    world::{Observers, PATIENCE, SECOND, World, software::LOG},
+    world::{Observers, SECOND, TIMEOUT, World, software::LOG},
 };
 
 /// Longest pause of a bridge that has lost its connection to the other side of a partition, in steps.
@@ -129,7 +129,7 @@ fn provoke(schedule: &Schedule, world: &World, load: &mut Load) {
 
 /// Gives a cluster without faults the time to merge and to deliver. Returns what is still wrong after that.
 pub(crate) fn settle(world: &mut World, load: &mut Load, exemptions: &Exemptions) -> Violations {
-    let patience = if world.has(Workload::Bridge) { BRIDGE_TURN + 10 * SECOND } else { PATIENCE };
+    let patience = if world.has(Workload::Bridge) { BRIDGE_TURN + 10 * SECOND } else { TIMEOUT };
     let end = world.steps + patience;
     // The first look comes after all that the last fault can still cause, such as wills.
     let mut pause = LOST_MS * SECOND / 1000 + SECOND / 2;

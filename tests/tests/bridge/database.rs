@@ -20,7 +20,7 @@ const ENCODED_PASSWORD: &str = "p%40ss%2Fword";
 const NOBODY: u32 = 65_534;
 
 /// Time for a start or for a backlog, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Database {
     pub(crate) files: ScratchDir,
@@ -67,7 +67,7 @@ impl Database {
                         -c synchronous_commit=off -c unix_socket_directories= -c dynamic_shared_memory_type=mmap";
         let begun = Instant::now();
         while self.try_query("SELECT 1").is_err() {
-            assert!(begun.elapsed() < PATIENCE, "the database does not start: {}", self.log());
+            assert!(begun.elapsed() < TIMEOUT, "the database does not start: {}", self.log());
             // A server refuses to start while a process of the last one still ends.
             if self.server.as_mut().is_none_or(|server| server.try_wait().is_ok_and(|end| end.is_some())) {
                 let log = fs::File::options().create(true).append(true).open(self.files.join("log")).expect("a file");
@@ -139,7 +139,7 @@ impl Database {
             let count = self.try_query(&format!("SELECT count(*) FROM {table}"));
             match count.as_ref().map(|count| count.parse().expect("a number")) {
                 Ok(count) if count >= least => return count,
-                _ => assert!(begun.elapsed() < PATIENCE, "{count:?} of {least} rows: {}", self.log()),
+                _ => assert!(begun.elapsed() < TIMEOUT, "{count:?} of {least} rows: {}", self.log()),
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::cluster::fixture::{
     Cluster, DATA, SECRET, eventually, expect_numbers, json, publish_numbers, resume, subscribe_and_leave,
 };
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Member of a cluster inside of the test.
 struct Program {
@@ -49,7 +49,7 @@ impl Program {
 
     #[track_caller]
     fn wait<T>(&self, work: impl IntoFuture<Output = T>) -> T {
-        self.runtime.block_on(async { tokio::time::timeout(PATIENCE, work).await }).expect("it ends in time")
+        self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await }).expect("it ends in time")
     }
 
     fn publish_numbers(&self, topic: &str, numbers: std::ops::Range<u32>) {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::workers::worker::{Kind, Worker};
 
 /// Time limit of each wait. Node-RED needs seconds for its start on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Arguments of each node.
 const ALONE: [&str; 4] = ["--data", "data", "--set", "sys.interval=1"];
@@ -121,7 +121,7 @@ impl Site {
     /// Waits until a condition holds.
     #[track_caller]
     pub(crate) fn until(&self, what: &str, mut is_so: impl FnMut() -> bool) {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while !is_so() {
             assert!(Instant::now() < end, "never: {what}; the ledger has {:?}", self.lines_of("ledger", ""));
             std::thread::sleep(Duration::from_millis(100));

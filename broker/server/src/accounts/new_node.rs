@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     access_control::AccessControl,
-    limits::{ACCOUNTS_PATIENCE, REPLICA_TICK},
+    limits::{ACCOUNTS_TIMEOUT, REPLICA_TICK},
     session::hub::{Hub, Plane},
 };
 
@@ -91,7 +91,7 @@ pub(crate) fn is_waiting(plane: &Plane, access: &AccessControl) -> bool {
 /// accounts that are on their way, so that a client just after a join is not refused in vain.
 pub(crate) async fn has_accounts(hub: &Arc<Hub>) -> bool {
     let Some(cluster) = hub.plane.node.cluster() else { return true };
-    let end = Instant::now() + ACCOUNTS_PATIENCE;
+    let end = Instant::now() + ACCOUNTS_TIMEOUT;
     while is_waiting(&hub.plane, &hub.access) {
         if cluster.peers().len() == 1 || Instant::now() >= end {
             return false;

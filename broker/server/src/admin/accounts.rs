@@ -52,7 +52,7 @@ impl Call for AwaitEntry {
     type Reply = ();
 
     async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
-        timeout(primer::limits::CALL_PATIENCE, await_entry(hub, &self)).await.ok()?.ok()
+        timeout(primer::limits::CALL_TIMEOUT, await_entry(hub, &self)).await.ok()?.ok()
     }
 }
 

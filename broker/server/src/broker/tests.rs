@@ -33,7 +33,7 @@ use crate::{
     limits::{IDLE_BYTES_MAX, SWEEP_INTERVAL},
 };
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const HERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 fn broker(change: impl FnOnce(&mut Options)) -> Broker {
@@ -100,7 +100,7 @@ impl Client {
                 self.unread.drain(..len);
                 return text;
             }
-            let read = timeout(PATIENCE, self.stream.read_buf(&mut self.unread)).await;
+            let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.unread)).await;
             if read.expect("the broker is silent").unwrap() == 0 {
                 return "closed".to_owned();
             }
@@ -143,7 +143,7 @@ async fn a_connection_becomes_idle_after_a_burst_without_a_further_packet() {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(SWEEP_INTERVAL + PATIENCE, becomes_idle).await.expect("the connection keeps its memory");
+    timeout(SWEEP_INTERVAL + TIMEOUT, becomes_idle).await.expect("the connection keeps its memory");
 }
 
 #[tokio::test]
@@ -192,7 +192,7 @@ async fn a_stream_counts_as_a_connection_and_is_shed_like_one() {
     assert_eq!((snapshot.totals.accepted.get(), snapshot.totals.shed.get(), snapshot.dropped()), (2, 1, 0));
 
     drop(first);
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while broker.hub.stats.connections.get() > 0 {
             sleep(Duration::from_millis(1)).await;
         }
@@ -206,7 +206,7 @@ async fn a_stream_counts_as_a_connection_and_is_shed_like_one() {
 async fn a_stop_ends_a_stream_of_the_host() {
     let broker = broker(|_| ());
     let mut client = Client::connected(&broker, "client").await;
-    assert_eq!(broker.shutdown(PATIENCE).await, 0);
+    assert_eq!(broker.shutdown(TIMEOUT).await, 0);
     assert_eq!(client.read().await, "closed");
 }
 
@@ -220,7 +220,7 @@ async fn nothing_is_kept_of_a_client_that_is_gone() {
     assert_eq!(client.read().await, "ConnAck 0x00");
     let client_id = Arc::downgrade(&broker.hub.registry.get("brief").unwrap().client_id);
     drop(client);
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while client_id.strong_count() > 0 {
             sleep(Duration::from_millis(1)).await;
         }
@@ -243,7 +243,7 @@ async fn who_leaves_after_looking_at_the_figures_has_lost_nothing() {
     client.send(&Packet::Subscribe(Subscribe { packet_id, subscription_id: None, properties, filters })).await;
     assert_eq!(client.read().await, "SubAck 1 [0]");
     drop(client);
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while broker.hub.stats.connections.get() > 0 {
             sleep(Duration::from_millis(1)).await;
         }
@@ -334,7 +334,7 @@ async fn a_client_that_is_flooded_is_still_heard() {
     let hub = Arc::clone(&broker.hub);
     let stream = Flooded { hub, to_read, written: Vec::new(), writes: 0, done: Some(done) };
     broker.serve_stream(stream, HERE);
-    let writes = timeout(PATIENCE, writes).await.expect("the broker is silent").unwrap();
+    let writes = timeout(TIMEOUT, writes).await.expect("the broker is silent").unwrap();
     assert!(writes < 1000, "its PINGREQ was not read during {writes} writes");
 }
 

@@ -19,7 +19,7 @@ use tokio::{task::JoinSet, time::timeout};
 
 use crate::{
     access::{Identity, is_assigned},
-    limits::MOVE_PATIENCE,
+    limits::MOVE_TIMEOUT,
     replication::replicas,
     schema,
     session::{
@@ -55,7 +55,7 @@ pub(crate) async fn is_anothers_elsewhere(plane: &Plane, registry: &Registry, id
         let cluster = cluster.clone();
         let node = member.candidate.node;
         let question = schema::identity(identity);
-        answers.spawn(async move { timeout(MOVE_PATIENCE, cluster.call_bytes(node, MAY_CONNECT, question)).await });
+        answers.spawn(async move { timeout(MOVE_TIMEOUT, cluster.call_bytes(node, MAY_CONNECT, question)).await });
     }
     answers.join_all().await.into_iter().flatten().flatten().any(|reply| reply == ANOTHERS)
 }

@@ -24,7 +24,7 @@ use tokio::{
 use super::{client_ids, reconcile, reports};
 use crate::{
     access::Identity,
-    limits::{CONNECTION_ROW_BYTES, MODEST_BYTES_MAX, MOVE_PATIENCE, REPLICA_TICK},
+    limits::{CONNECTION_ROW_BYTES, MODEST_BYTES_MAX, MOVE_TIMEOUT, REPLICA_TICK},
     replication::{exchanges, replicas, rows::Rows},
     session::{
         SessionState, SharedSession,
@@ -80,7 +80,7 @@ pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &T
         let has_all =
             session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.messages.is_catching_up()));
         // Messages that are still missing end with the session.
-        let _ = timeout(MOVE_PATIENCE, has_all).await;
+        let _ = timeout(MOVE_TIMEOUT, has_all).await;
     }
 }
 
@@ -125,16 +125,16 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
 async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option<Arc<Confirmation>>) {
     if let Some(claimed) = claimed {
         // A node that does not answer in time merges its state later.
-        let _ = timeout(MOVE_PATIENCE, claimed.wait()).await;
+        let _ = timeout(MOVE_TIMEOUT, claimed.wait()).await;
     }
     // Waits for the end of an earlier connection at this node, but not for long.
-    let _ = timeout(MOVE_PATIENCE, session.until(SessionState::is_free)).await;
+    let _ = timeout(MOVE_TIMEOUT, session.until(SessionState::is_free)).await;
     reconcile::changed(&hub, &[Box::from(&*session.client_id)]);
     session.lock().replica.iter_mut().for_each(|replica| replica.ownership.handle_claimed());
     reports::poll(&hub, [Arc::clone(&session)]);
     let all_have_answered = session.until(|state| state.replica.as_ref().is_none_or(|one| !one.messages.is_asking()));
     // A node that does not answer in time merges its state later.
-    let _ = timeout(MOVE_PATIENCE, all_have_answered).await;
+    let _ = timeout(MOVE_TIMEOUT, all_have_answered).await;
     let mut state = session.lock();
     let claimed_at = state.claim.as_ref().map_or(ClusterTime::ZERO, |claim| claim.time);
     let is_free = !state.is_connected();

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::{
     access::{COMMAND_LINE_PREFIX, Identity},
-    limits::{DRAIN_PATIENCE, MOVE_PATIENCE, REPLICA_TICK},
+    limits::{DRAIN_TIMEOUT, MOVE_TIMEOUT, REPLICA_TICK},
     replication::rows::Rows,
     session::{
         hub::{Hub, Plane},
@@ -40,7 +40,7 @@ pub(crate) async fn drain_on_request(hub: &Hub) -> Result<(), CommandError> {
     if !has_successor(&hub.replication) {
         return Err(explain(&hub.plane, Objection::NoSuccessor).into());
     }
-    if drain(hub, DRAIN_PATIENCE).await {
+    if drain(hub, DRAIN_TIMEOUT).await {
         return Ok(());
     }
     if !hub.replication.is_draining() {
@@ -123,10 +123,10 @@ async fn check_view(hub: &Hub) {
 /// Returns the first objection against a stop of the local node.
 pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
     // Both questions can wait for a disk that hangs.
-    let at_risk = timeout(MOVE_PATIENCE, hub.plane.node.backend().queues_at_risk()).await;
-    let are_logs_safe = timeout(MOVE_PATIENCE, hub.plane.node.backend().are_logs_safe()).await == Ok(true);
+    let at_risk = timeout(MOVE_TIMEOUT, hub.plane.node.backend().queues_at_risk()).await;
+    let are_logs_safe = timeout(MOVE_TIMEOUT, hub.plane.node.backend().are_logs_safe()).await == Ok(true);
     // On a thin link, the question waits behind all messages.
-    let is_answered = timeout(MOVE_PATIENCE, check_view(hub)).await.is_ok();
+    let is_answered = timeout(MOVE_TIMEOUT, check_view(hub)).await.is_ok();
     let are_queues_copied = at_risk.is_ok_and(|queues| queues.is_empty());
     let are_sessions_copied = hub.replication.is_in_step();
     let peers = hub.plane.node.cluster().map(|cluster| cluster.peers()).unwrap_or_default();

@@ -34,7 +34,7 @@ use crate::{
     accounts::new_node,
     diagnostics::model::AuditKind,
     lifecycle::events,
-    limits::{DRAIN_PATIENCE, STORE_PATIENCE},
+    limits::{DRAIN_TIMEOUT, STORE_TIMEOUT},
     publish::retained_in_cluster,
     restore_hold,
     session::hub::{Hub, Plane},
@@ -248,13 +248,13 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
 pub(crate) async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), CommandError> {
     // Commands, HTTP and bridges could publish until now. Their last messages need their copies too.
     hub.shutdown.begin_stop();
-    let is_drained = leaving::drain(hub, DRAIN_PATIENCE).await;
+    let is_drained = leaving::drain(hub, DRAIN_TIMEOUT).await;
     if is_drained {
         cluster.leave().await;
         tracing::info!("This node has left its cluster");
     }
     // The other nodes refuse this one even if its own disk loses the news.
-    let _ = tokio::time::timeout(STORE_PATIENCE, hub.plane.node.sync()).await;
+    let _ = tokio::time::timeout(STORE_TIMEOUT, hub.plane.node.sync()).await;
     hub.shutdown.request();
     if is_drained { Ok(()) } else { Err(CommandError::unavailable(STILL_MEMBER)) }
 }

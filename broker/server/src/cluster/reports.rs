@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::reconcile;
 use crate::{
-    limits::{NODES_PATIENCE, SWEEP_PAUSE_MS},
+    limits::{NODES_TIMEOUT, SWEEP_PAUSE_MS},
     replication::{exchanges, fetches, replicas, rows::Rows},
     session::{SessionState, SharedSession, hub::Hub},
 };
@@ -124,7 +124,7 @@ fn when_ended(hub: &Arc<Hub>, client_id: Box<str>) -> Arc<Confirmation> {
     primer::internal::system::spawn(async move {
         if let Some(session) = hub.registry.get(&client_id) {
             // State that does not arrive in time is merged later.
-            let _ = timeout(NODES_PATIENCE, session.until(|state| !is_ending(state))).await;
+            let _ = timeout(NODES_TIMEOUT, session.until(|state| !is_ending(state))).await;
         }
         reconcile::changed(&hub, &[client_id]);
         match Rows::lock(&hub).and_then(|rows| rows.barrier([])) {

@@ -57,9 +57,8 @@ use crate::{
     blocking,
     lifecycle::{end, events},
     limits::{
-        BATCH_PACKETS_MAX, FILTERS_PER_TURN_MAX, LAST_WAIT, LINGER, LINGER_AT_STOP, NODES_PATIENCE,
-        PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, STEPS_PER_CLOCK_READ, STORE_PATIENCE, TURN_MS_MAX,
-        WRITES_PER_FLUSH_MAX,
+        BATCH_PACKETS_MAX, FILTERS_PER_TURN_MAX, LAST_WAIT, LINGER, LINGER_AT_STOP, NODES_TIMEOUT, PROVISION_BYTES_MAX,
+        READ_BUFFER_BYTES, READS_PER_TURN_MAX, STEPS_PER_CLOCK_READ, STORE_TIMEOUT, TURN_MS_MAX, WRITES_PER_FLUSH_MAX,
     },
     loops::BrokerName,
     publish::{
@@ -615,7 +614,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // The connection ends even without the answer.
         tokio::select! {
             biased;
-            _ = timeout(STORE_PATIENCE, storage.store().ended(commit)) => {}
+            _ = timeout(STORE_TIMEOUT, storage.store().ended(commit)) => {}
             () = storage.hung() => {}
         }
         if self.count_durable(storage) {
@@ -830,7 +829,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         };
         // The connection ends even if this takes longer.
-        let _ = timeout(NODES_PATIENCE, all_answers).await;
+        let _ = timeout(NODES_TIMEOUT, all_answers).await;
         if self.activity.count_confirmed() {
             let hub = Arc::clone(&self.hub);
             let mut guard = self.session.lock();

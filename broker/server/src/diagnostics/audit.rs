@@ -21,8 +21,8 @@ use super::model::{AuditEntry, AuditKind};
 use crate::{
     access::network_of,
     limits::{
-        AUDIT_ENTRIES_KEPT, AUDIT_ENTRIES_MAX, AUDIT_PATIENCE, AUDIT_REPEAT_MS, AUDIT_SERIES_MAX,
-        AUDIT_SERIES_OF_ADDRESS_MAX,
+        AUDIT_ENTRIES_KEPT, AUDIT_ENTRIES_MAX, AUDIT_REPEAT_MS, AUDIT_SERIES_MAX, AUDIT_SERIES_OF_ADDRESS_MAX,
+        AUDIT_TIMEOUT,
     },
 };
 
@@ -135,7 +135,7 @@ impl Audit {
             }
         };
         // The entries stay in memory.
-        let _ = timeout(AUDIT_PATIENCE, save).await;
+        let _ = timeout(AUDIT_TIMEOUT, save).await;
     }
 
     /// Returns the entries for which `is_wanted` returns true, newest first. Each has its key.

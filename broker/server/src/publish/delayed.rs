@@ -35,7 +35,7 @@ const SORTED_MAX: usize = 65_536;
 const SORTED_MEMORY_PART: usize = 4;
 
 /// Time for which due messages wait for further ones that the queue reads from the disk.
-const READ_PATIENCE: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause after a failure, or after the deletion of the queue.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -93,7 +93,7 @@ async fn add_overdue(plane: &Plane, queue: &Queue, consumer: &mut Consumer, due:
         if count_due(queue) <= due.len() {
             break;
         }
-        let more = timeout(READ_PATIENCE, consumer.next_batch(BATCH_MAX)).await.unwrap_or_default();
+        let more = timeout(READ_TIMEOUT, consumer.next_batch(BATCH_MAX)).await.unwrap_or_default();
         if more.is_empty() {
             break;
         }

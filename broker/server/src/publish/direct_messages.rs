@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Time that the broker waits for a client that does not read.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -37,7 +37,7 @@ impl Direct {
 
     /// Waits until the client has read most of its output. Returns false if the client does not read, or is gone.
     pub(crate) async fn has_room(&self) -> bool {
-        let end = tokio::time::Instant::now() + PATIENCE;
+        let end = tokio::time::Instant::now() + TIMEOUT;
         while tokio::time::Instant::now() < end {
             match self.room() {
                 Some(true) => return true,

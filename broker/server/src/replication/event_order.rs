@@ -5,7 +5,7 @@ use tokio::time::timeout;
 
 use super::rows::Rows;
 use crate::{
-    limits::MOVE_PATIENCE,
+    limits::MOVE_TIMEOUT,
     session::{
         hub::{Hub, Plane},
         replication_state::Replication,
@@ -19,7 +19,7 @@ pub(crate) async fn await_predecessor(plane: &Plane, replication: &Replication, 
     let view = replication.view();
     if let Some(answers) = Confirmation::all(view.others().map(|node| cluster.send_notice(node, notice.clone()))) {
         // After a late answer, `tell_successor` puts the events right.
-        let _ = timeout(MOVE_PATIENCE, answers.wait()).await;
+        let _ = timeout(MOVE_TIMEOUT, answers.wait()).await;
     }
 }
 

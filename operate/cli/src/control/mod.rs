@@ -27,7 +27,7 @@ pub(crate) use self::connection::Connection;
 use crate::{context::Contexts, table::plain};
 
 /// Maximum time to wait for an answer; enough to move millions of messages.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Options for the connection to the broker and for the output.
 #[derive(Debug, Args)]
@@ -132,7 +132,7 @@ impl Control {
         properties.push(&Property::CorrelationData(&correlation));
         self.client.publish(&topic, &properties, body.as_bytes())?;
         self.client.await_acks().map_err(|error| explain(error, subject(handler)))?;
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while let Some(arrived) = self.client.next(end)? {
             if arrived.topic != response || arrived.correlation.as_deref() != Some(&correlation) {
                 continue;
@@ -146,7 +146,7 @@ impl Control {
             return Ok(first.get_mut("data").map(Value::take).unwrap_or_default());
         }
         let hint = if self.client.has_acks() { "" } else { ": check that the user may write to $CONTROL/#" };
-        bail!("the broker has not answered within {} s{hint}", PATIENCE.as_secs())
+        bail!("the broker has not answered within {} s{hint}", TIMEOUT.as_secs())
     }
 
     pub(crate) fn end(self) -> anyhow::Result<()> {

@@ -24,7 +24,7 @@ const AUTHORITY_TABLE: &str = "$cluster-authority";
 const AUTHORITY_KEY: &str = "authority";
 
 /// Time for the tables of a cluster to arrive over a slow link.
-const JOIN_PATIENCE: Duration = Duration::from_secs(300);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) struct Site(Broker);
 
@@ -51,7 +51,7 @@ impl Site {
             let is_same = known.secret.reveal() == line.parse::<Invitation>()?.secret.reveal();
             ensure!(is_same, "the data directory belongs to another cluster: name an empty directory");
         }
-        let end = Instant::now() + JOIN_PATIENCE;
+        let end = Instant::now() + JOIN_TIMEOUT;
         while !self.0.console().has_accounts() {
             ensure!(Instant::now() < end, "the users of the cluster have not arrived: check the link, and try again");
             sleep(Duration::from_millis(50)).await;

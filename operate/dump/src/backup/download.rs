@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Chunk, Started,
-    limits::{KEEP_INTERVAL, NODE_PATIENCE, NODE_RETRY_PAUSE, PAUSE_ATTEMPTS},
+    limits::{KEEP_INTERVAL, NODE_RETRY_PAUSE, NODE_TIMEOUT, PAUSE_ATTEMPTS},
     part::{PartCall, Parts, Reply, Step},
 };
 use crate::format::PartHeader;
@@ -133,7 +133,7 @@ impl Download {
     }
 
     async fn call_patiently(&self, node: &str, call: &PartCall) -> Result<Reply, String> {
-        let end = Instant::now() + NODE_PATIENCE;
+        let end = Instant::now() + NODE_TIMEOUT;
         while Instant::now() < end {
             let mut replies = self.parts.console.node().backend().call_others(call, |name| name == node).await;
             if let Some((_, reply)) = replies.by_node.pop() {

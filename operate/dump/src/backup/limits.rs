@@ -15,7 +15,7 @@ pub(super) const CHUNKS_AHEAD: usize = 2;
 pub(super) const CHUNK_WAIT: Duration = Duration::from_millis(500);
 
 /// Time without a read after which a backup is given up, so that its removed files are freed.
-pub(super) const READER_PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Interval at which the nodes whose turn has not come hear that the backup goes on.
 pub(super) const KEEP_INTERVAL: Duration = Duration::from_secs(5);
@@ -27,8 +27,8 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) const PAUSE_ATTEMPTS: usize = 3;
 
 /// Time for a store to finish its commits, and again to give an image.
-pub(super) const DISK_PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time for which a read is repeated at a node that does not answer, and the pause between two attempts.
-pub(super) const NODE_PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const NODE_RETRY_PAUSE: Duration = Duration::from_millis(250);

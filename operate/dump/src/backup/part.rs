@@ -20,7 +20,7 @@ use tokio::{
 
 use super::{
     Chunk,
-    limits::{CHUNK_BYTES, CHUNK_WAIT, CHUNKS_AHEAD, DISK_PATIENCE, PAUSE_MAX},
+    limits::{CHUNK_BYTES, CHUNK_WAIT, CHUNKS_AHEAD, DISK_TIMEOUT, PAUSE_MAX},
     slots::Slots,
 };
 use crate::{
@@ -193,7 +193,7 @@ impl Part {
 }
 
 async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, String> {
-    timeout(DISK_PATIENCE, work).await.map_err(|_| "the disk finishes no write: check it".to_owned())
+    timeout(DISK_TIMEOUT, work).await.map_err(|_| "the disk finishes no write: check it".to_owned())
 }
 
 /// Returns the number of records that are left out.

@@ -8,7 +8,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::limits::{BACKUPS_MAX, READER_PATIENCE};
+use super::limits::{BACKUPS_MAX, READER_TIMEOUT};
 
 /// Values with the times at which they end.
 type Map<T> = Mutex<BTreeMap<String, (Arc<T>, Instant)>>;
@@ -28,7 +28,7 @@ impl<T: Send + Sync + 'static> Slots<T> {
         if map.len() >= BACKUPS_MAX {
             return Err(format!("{BACKUPS_MAX} backups are running: try again in a minute, or when one has ended"));
         }
-        map.insert(id.to_owned(), (Arc::new(value), Instant::now() + READER_PATIENCE));
+        map.insert(id.to_owned(), (Arc::new(value), Instant::now() + READER_TIMEOUT));
         primer::internal::system::spawn(expire(Arc::downgrade(&self.0), id.to_owned()));
         Ok(())
     }
@@ -37,7 +37,7 @@ impl<T: Send + Sync + 'static> Slots<T> {
     pub(super) fn get(&self, id: &str) -> Result<Arc<T>, String> {
         let mut map = self.0.lock();
         let (value, end) = map.get_mut(id).ok_or("the backup has ended, or was not read for a minute: begin anew")?;
-        *end = Instant::now() + READER_PATIENCE;
+        *end = Instant::now() + READER_TIMEOUT;
         Ok(Arc::clone(value))
     }
 

@@ -30,7 +30,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 200;
 
 /// Time that a reader waits for a new census.
-const PATIENCE: Duration = Duration::from_millis(10);
+const TIMEOUT: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Census {
@@ -63,7 +63,7 @@ impl Monitor {
         if next.is_none_or(|next| next <= Instant::now()) {
             self.wanted.notify_one();
             // Without a new census, the last one is used.
-            let _ = timeout(next.map_or(INTERVAL, |_| PATIENCE), census.changed()).await;
+            let _ = timeout(next.map_or(INTERVAL, |_| TIMEOUT), census.changed()).await;
         }
         let census = Arc::clone(&census.borrow());
         (console.recount(&census.sums), census)

@@ -107,14 +107,14 @@ pub const BLOCKED_MS: u64 = 4_000;
 pub(super) const OVERTAKE_MS: u64 = 25_000;
 
 /// Time for which an outbox waits for its node to be a replica again, once the log is back.
-pub(super) const REJOIN_PATIENCE_MS: u64 = 10_000;
+pub(super) const REJOIN_TIMEOUT_MS: u64 = 10_000;
 
 /// Time for which the task of a group outlives its last consumer.
 pub(super) const GROUP_IDLE_MS: u64 = 60_000;
 
 /// Time for which readers wait for an absent node that may have records for which the others had no room. A restart
 /// takes less.
-pub(super) const EVICTED_PATIENCE_MS: u64 = 600_000;
+pub(super) const EVICTED_TIMEOUT_MS: u64 = 600_000;
 
 /// Number of [`RETENTION_STEPS`] by which the other replicas apply the retention later than the head.
 pub(super) const FOLLOWER_STEPS: u64 = 2;

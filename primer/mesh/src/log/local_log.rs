@@ -6,7 +6,7 @@ use super::{
     encoded::{self, Row},
     entries::{GAP, GROUP, TRIM},
     incarnations::Reach,
-    limits::{BLOCK_BYTES, BLOCKED_MS, OVERTAKE_MS, RECORD_OVERHEAD_BYTES, REJOIN_PATIENCE_MS},
+    limits::{BLOCK_BYTES, BLOCKED_MS, OVERTAKE_MS, RECORD_OVERHEAD_BYTES, REJOIN_TIMEOUT_MS},
     provisional::{Provisional, ProvisionalGroup},
     query::{GroupStatus, Page, Span, Status, fault},
     replica::LogReplica,
@@ -238,7 +238,7 @@ impl LocalLog {
         let was_left_out = !self.is_member && self.was_replica();
         let is_short = self.layout.chain.len() < self.layout.copies as usize;
         let can_join = reach.view.get(reach.own).is_some();
-        let is_rejoining = was_left_out && is_short && can_join && now_ms < self.returned_ms + REJOIN_PATIENCE_MS;
+        let is_rejoining = was_left_out && is_short && can_join && now_ms < self.returned_ms + REJOIN_TIMEOUT_MS;
         // Other nodes may be about to tell that the disk is an old image, whose outbox is in their log already.
         let has_others = !reach.is_whole || !reach.nodes.is_empty();
         let may_be_old_image = has_others && is_short && self.layout.chain == [reach.own] && now_ms < LOST_MS;

@@ -4,7 +4,7 @@
 //! them, or if the node that may have them counts as lost.
 
 use super::{
-    limits::EVICTED_PATIENCE_MS,
+    limits::EVICTED_TIMEOUT_MS,
     query::{Answer, Page, Status},
 };
 use crate::link::endpoint::Peer;
@@ -92,10 +92,10 @@ impl Search {
     }
 }
 
-/// Returns true if the nodes that do not answer have all been silent for [`EVICTED_PATIENCE_MS`].
+/// Returns true if the nodes that do not answer have all been silent for [`EVICTED_TIMEOUT_MS`].
 fn are_absent_for_long(peers: &[Peer]) -> bool {
     let absent = peers.iter().filter(|peer| !peer.is_steady()).filter_map(|peer| peer.link.as_ref());
-    absent.map(|link| link.heard_ms_ago).min() >= Some(EVICTED_PATIENCE_MS)
+    absent.map(|link| link.heard_ms_ago).min() >= Some(EVICTED_TIMEOUT_MS)
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ fn a_partition_covers_the_rows_that_were_written_during_it() {
 
 #[test]
 fn a_merge_lasts_as_long_as_its_backlog_but_not_for_ever() {
-    for (backlog_ms, healing_ms) in [(10_000, 10_000), (600_000, HEAL_PATIENCE_MS)] {
+    for (backlog_ms, healing_ms) in [(10_000, 10_000), (600_000, HEAL_TIMEOUT_MS)] {
         let mut membership = after_a_cut();
         let is_healed = |since_ms: &u64| {
             observe(&mut membership, 20_000 + since_ms, member(2, true), *since_ms < backlog_ms);

@@ -19,7 +19,7 @@ use crate::{
     id::NodeId,
     limits::{
         ENDS_HIDDEN_MS_MAX, FORMER_MAX, FULL_HAND_OVER_MS, HAND_OVER_MS, LARGE_BACKLOG_BYTES, LOST_MS, PAGE_BYTES_MAX,
-        PRUNE_INTERVAL, QUIET_MS, REFUSAL_MS, REFUSAL_PAUSE_MS, SURPLUS_PATIENCE_MS,
+        PRUNE_INTERVAL, QUIET_MS, REFUSAL_MS, REFUSAL_PAUSE_MS, SURPLUS_TIMEOUT_MS,
     },
     run_map::{Run, RunMap},
     session::{MessageId, MessageIdSet},
@@ -744,7 +744,7 @@ impl<W> QueueReplica<W> {
             return Vec::new();
         }
         match self.placement.shedding {
-            None => self.placement.shedding = Some(Shedding::WaitingUntil(now_ms + SURPLUS_PATIENCE_MS)),
+            None => self.placement.shedding = Some(Shedding::WaitingUntil(now_ms + SURPLUS_TIMEOUT_MS)),
             Some(Shedding::WaitingUntil(at_ms)) if now_ms >= at_ms => {
                 self.placement.shedding = Some(Shedding::Asking);
                 self.placement.chosen.clone().into_iter().for_each(|node| self.begin_round(now_ms, node));

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     id::NodeId,
-    limits::{BACKLOG_PATIENCE_MS, LOST_MS, NEWS_PAUSE_MS, UNSTEADY_PATIENCE_MS, WINDOW_BYTES_MAX},
+    limits::{BACKLOG_TIMEOUT_MS, LOST_MS, NEWS_PAUSE_MS, UNSTEADY_TIMEOUT_MS, WINDOW_BYTES_MAX},
     session::MessageIdSet,
 };
 
@@ -155,9 +155,9 @@ impl Round {
     /// Returns true if the peer has not confirmed a mark, and is expected to do so soon.
     pub(super) fn is_awaited(&self, now_ms: u64, mark: Mark, is_unsteady: bool) -> bool {
         let is_late =
-            is_unsteady && !self.unconfirmed.is_empty() && now_ms >= self.awaited_since_ms + UNSTEADY_PATIENCE_MS;
+            is_unsteady && !self.unconfirmed.is_empty() && now_ms >= self.awaited_since_ms + UNSTEADY_TIMEOUT_MS;
         let is_filling = !self.is_refused && !self.is_deferred;
-        let is_near = self.is_caught_up || is_filling && now_ms < self.begun_ms + BACKLOG_PATIENCE_MS;
+        let is_near = self.is_caught_up || is_filling && now_ms < self.begun_ms + BACKLOG_TIMEOUT_MS;
         !self.confirmed.covers(mark) && !self.is_stalled(now_ms) && (is_near && !is_late || mark.position == 0)
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::View;
 use crate::{
     id::NodeId,
-    limits::{HEAL_PATIENCE_MS, QUIET_MS, REPORTED_ABSENCE_MS},
+    limits::{HEAL_TIMEOUT_MS, QUIET_MS, REPORTED_ABSENCE_MS},
 };
 
 /// Nodes that are absent, or have just returned. `S` stands for the host's counters at one moment.
@@ -62,7 +62,7 @@ impl<S: Clone> Absences<S> {
     /// Takes the nodes that have returned, once all messages are merged or that has taken too long.
     pub fn take_heal(&mut self, now_ms: u64, is_merged: bool) -> Option<Heal<S>> {
         let until_ms = self.open.values().filter_map(|absence| absence.until_ms).max()?;
-        if !is_merged && now_ms < until_ms + HEAL_PATIENCE_MS {
+        if !is_merged && now_ms < until_ms + HEAL_TIMEOUT_MS {
             return None;
         }
         let ended = self.open.extract_if(.., |_, absence| absence.until_ms.is_some());

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     id::NodeId,
-    limits::{ASK_PATIENCE_MS, EMPTY_PAGES_MAX, FETCH_PATIENCE_MS, GAP_GRACE_MS, GAP_PATIENCE_MS},
+    limits::{ASK_TIMEOUT_MS, EMPTY_PAGES_MAX, FETCH_TIMEOUT_MS, GAP_GRACE_MS, GAP_TIMEOUT_MS},
 };
 
 /// State of one catch-up.
@@ -164,7 +164,7 @@ impl CatchUp {
             self.waiting_since_ms = now_ms;
             return Step::Fetch(node, missing);
         }
-        if self.gaps.is_empty() || now_ms >= self.searching_since_ms + GAP_PATIENCE_MS {
+        if self.gaps.is_empty() || now_ms >= self.searching_since_ms + GAP_TIMEOUT_MS {
             return Step::End(self.gaps.without(&self.late_gaps));
         }
         self.ask_at_ms.get_or_insert(now_ms + GAP_GRACE_MS);
@@ -182,7 +182,7 @@ impl CatchUp {
     }
 
     fn give_up_on_absent(&mut self, now_ms: u64, view: &View, is_patient: bool) {
-        let patience_ms = if is_patient || self.fetching.is_some() { FETCH_PATIENCE_MS } else { ASK_PATIENCE_MS };
+        let patience_ms = if is_patient || self.fetching.is_some() { FETCH_TIMEOUT_MS } else { ASK_TIMEOUT_MS };
         let is_late = now_ms >= self.waiting_since_ms + patience_ms;
         self.asked.retain(|node| !is_late && view.get(*node).is_some());
         self.sources.retain(|node, _| view.get(*node).is_some());

@@ -5,7 +5,7 @@ use super::{
     wire::{Message as _, Runs, SessionReport},
     *,
 };
-use crate::limits::{ASK_PATIENCE_MS, EMPTY_PAGES_MAX, FETCH_PATIENCE_MS, GAP_PATIENCE_MS, PARKING_DISTANCE};
+use crate::limits::{ASK_TIMEOUT_MS, EMPTY_PAGES_MAX, FETCH_TIMEOUT_MS, GAP_TIMEOUT_MS, PARKING_DISTANCE};
 
 const OTHER: NodeId = NodeId(2);
 const MESSAGE_ID: MessageId = MessageId { writer: 3, number: 9 };
@@ -92,12 +92,12 @@ fn a_message_waits_for_older_ones_even_at_the_end_of_a_search() {
     let missed = MessageId { writer: 1, number: 1 };
     replica.miss(0, missed);
     replica.poll(OFFER_PAUSE_MS.first, &view);
-    let end_ms = OFFER_PAUSE_MS.first + GAP_PATIENCE_MS;
+    let end_ms = OFFER_PAUSE_MS.first + GAP_TIMEOUT_MS;
     assert_eq!(replica.admit(end_ms - 1, missed.with(3), PUBLISHED, 0), Some(PARKING_DISTANCE));
     replica.insert(PARKING_DISTANCE, missed.with(3));
     replica.poll(end_ms, &view);
     assert!(replica.is_catching_up());
-    replica.poll(end_ms + GAP_PATIENCE_MS, &view);
+    replica.poll(end_ms + GAP_TIMEOUT_MS, &view);
     assert!(!replica.is_catching_up(), "the wait is bounded");
 }
 
@@ -132,10 +132,10 @@ fn deliver(replica: &mut SessionReplica, now_ms: u64) -> Vec<u64> {
 fn search(replica: &mut SessionReplica, now_ms: u64, view: &View) -> Vec<u64> {
     replica.place(view, "a", view.own);
     assert_eq!(deliver(replica, now_ms), [0; 0]);
-    for waited_ms in [GAP_PATIENCE_MS / 2, FETCH_PATIENCE_MS + GAP_PATIENCE_MS] {
+    for waited_ms in [GAP_TIMEOUT_MS / 2, FETCH_TIMEOUT_MS + GAP_TIMEOUT_MS] {
         replica.poll(now_ms + waited_ms, view);
     }
-    deliver(replica, now_ms + FETCH_PATIENCE_MS + GAP_PATIENCE_MS)
+    deliver(replica, now_ms + FETCH_TIMEOUT_MS + GAP_TIMEOUT_MS)
 }
 
 /// Returns a replica that has got the sixth message of `OTHER` just after a reunion, and no offer yet.
@@ -289,8 +289,8 @@ fn a_client_that_leaves_during_the_search_gets_its_messages_the_next_time() {
     let (mut replica, view) = behind_a_backlog();
     assert_eq!(deliver(&mut replica, 0), [0; 0]);
     replica.handle_disconnect();
-    replica.poll(GAP_PATIENCE_MS, &view);
-    replica.poll(GAP_PATIENCE_MS + FETCH_PATIENCE_MS, &view);
+    replica.poll(GAP_TIMEOUT_MS, &view);
+    replica.poll(GAP_TIMEOUT_MS + FETCH_TIMEOUT_MS, &view);
     assert_eq!(deliver(&mut replica, 60_000), [6]);
 }
 
@@ -310,11 +310,11 @@ fn fetching() -> (SessionReplica, View, Report) {
 fn a_slow_page_is_waited_for_as_long_as_its_messages_arrive() {
     let (mut replica, view, _) = fetching();
     for number in 1..5 {
-        let now_ms = number * (FETCH_PATIENCE_MS - 1);
+        let now_ms = number * (FETCH_TIMEOUT_MS - 1);
         hold(&mut replica, now_ms, of_other(number), DeliveryPath::Repaired);
         replica.poll(now_ms + 1, &view);
-        replica.poll(now_ms + 1 + ASK_PATIENCE_MS, &view);
-        assert_eq!(deliver(&mut replica, now_ms + 1 + ASK_PATIENCE_MS), [number]);
+        replica.poll(now_ms + 1 + ASK_TIMEOUT_MS, &view);
+        assert_eq!(deliver(&mut replica, now_ms + 1 + ASK_TIMEOUT_MS), [number]);
     }
 }
 

@@ -72,7 +72,7 @@ pub use primer_mesh::{
     channel::Request,
     delivery,
     id::Stamp,
-    limits::{HEAL_PATIENCE_MS, LOST_MS, MESH_TICK_MS, QUIET_MS, SILENT_MS},
+    limits::{HEAL_TIMEOUT_MS, LOST_MS, MESH_TICK_MS, QUIET_MS, SILENT_MS},
     link::{
         endpoint::{
             Arrived, CopySync, Peer, Redundancy, ReplyTo, blocked_pairs,
@@ -379,7 +379,7 @@ impl Cluster {
     /// Waits until the connected nodes have all messages of this one, half a second at most. For a node that is about
     /// to stop.
     pub async fn finish(&self) {
-        const PATIENCE: Duration = Duration::from_millis(500);
+        const TIMEOUT: Duration = Duration::from_millis(500);
         const PAUSE: Duration = Duration::from_millis(5);
         let is_idle = || self.0.act_now(|endpoint, now_ms| endpoint.is_idle(now_ms));
         let all_is_sent = async {
@@ -388,7 +388,7 @@ impl Cluster {
             }
         };
         // Frames that are not sent in time are lost, as on a broken link.
-        let _ = tokio::time::timeout(PATIENCE, all_is_sent).await;
+        let _ = tokio::time::timeout(TIMEOUT, all_is_sent).await;
     }
 
     /// Returns all nodes of the cluster, this one first.

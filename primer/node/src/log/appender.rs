@@ -29,9 +29,7 @@ use super::{
     copies::{self, Waiters},
     error::LogError,
     host::HasLogs,
-    limits::{
-        BACKLOG_BYTES_MAX, BEAT, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, OUTBOX_PATIENCE, REQUEST_BYTES, RETRY,
-    },
+    limits::{BACKLOG_BYTES_MAX, BEAT, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, OUTBOX_TIMEOUT, REQUEST_BYTES, RETRY},
     logs::Logs,
     outbox, record,
 };
@@ -432,7 +430,7 @@ impl Appender {
             Err(LogError::Blocked)
         } else if self.has_outbox && host.services.cluster().is_some() {
             // The chain can be stuck on a link between two other nodes, which this node does not see.
-            timeout(OUTBOX_PATIENCE, self.ask(host.logs(), query)).await.unwrap_or(Err(LogError::Blocked))
+            timeout(OUTBOX_TIMEOUT, self.ask(host.logs(), query)).await.unwrap_or(Err(LogError::Blocked))
         } else {
             self.ask(host.logs(), query).await
         };

@@ -195,7 +195,7 @@ impl Log {
         self.host.log(&self.name)?;
         let reader = self.resume(Bookmark::at(start));
         // A stopped node never answers.
-        let _ = tokio::time::timeout(super::limits::PATIENCE, reader.opened().wait()).await;
+        let _ = tokio::time::timeout(super::limits::TIMEOUT, reader.opened().wait()).await;
         Ok(reader)
     }
 

@@ -32,13 +32,13 @@ pub(super) const BEAT: Duration = Duration::from_millis(BEAT_MS);
 pub(super) const RETRY: Duration = Duration::from_millis(20);
 
 /// Time after which a request fails, although all nodes answer.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Time after which a request goes to the outbox, although all nodes answer. A chain drops a stalled replica sooner.
-pub(super) const OUTBOX_PATIENCE: Duration = Duration::from_secs(7);
+pub(super) const OUTBOX_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Time for which a node waits for the answer to one query.
-pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time after which a command that reads answers with the records that it has. Longer than `BLOCKED_MS`, so that a
 /// log that is out of reach gives an error.

@@ -37,7 +37,7 @@ use super::{
     error::LogError,
     host::LogHost,
     last_records::{ChargedIndex, LastIndexes},
-    limits::{ANSWER_PATIENCE, BEAT, DECISION_S, PATIENCE, RECORD_BYTES_MAX, RETRY, TICK},
+    limits::{ANSWER_TIMEOUT, BEAT, DECISION_S, RECORD_BYTES_MAX, RETRY, TICK, TIMEOUT},
     queries::CALL,
     reader::Opening,
     record::Record,
@@ -550,7 +550,7 @@ impl Logs {
         let node = reach.borrow().nodes.get(&to).copied()?;
         let cluster = self.cluster()?;
         let frame = self.with_generations(Frame { to, query: Some(query), ..Frame::default() });
-        let call = timeout(ANSWER_PATIENCE, cluster.call_bytes(node, CALL, frame.encode_to_vec()));
+        let call = timeout(ANSWER_TIMEOUT, cluster.call_bytes(node, CALL, frame.encode_to_vec()));
         // A node whose disk is stuck still answers heartbeats, and so does one that has begun another incarnation.
         let was_in_view = reach.borrow().view.get(to).is_some();
         let is_gone = |reach: &Reach| {
@@ -579,7 +579,7 @@ impl Logs {
         tokio::select! {
             biased;
             error = self.until_blocked(log) => Err(error),
-            answer = timeout(PATIENCE, asking) => answer.map_err(|_| LogError::Blocked),
+            answer = timeout(TIMEOUT, asking) => answer.map_err(|_| LogError::Blocked),
         }
     }
 
@@ -686,7 +686,7 @@ impl Logs {
                 return answer;
             }
         }
-        timeout(PATIENCE, answer).await.ok().and_then(Result::ok).unwrap_or_else(|| Answer::failed(fault::NOT_NOW))
+        timeout(TIMEOUT, answer).await.ok().and_then(Result::ok).unwrap_or_else(|| Answer::failed(fault::NOT_NOW))
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
     commands::{CommandError, Commands},
     definition::Definition,
     drops::Reason,
-    limits::CALL_PATIENCE,
+    limits::CALL_TIMEOUT,
     log::{self, Log, LogDefinition, LogError, ReplicaInfo, appender::Appender},
     message::ingress::Ingress,
     queue::{
@@ -497,7 +497,7 @@ async fn call_briefly(cluster: Cluster, peer: Peer, name: &str, json: Bytes) -> 
     if peer.link.is_some_and(|link| link.is_slow) {
         return None;
     }
-    timeout(CALL_PATIENCE, cluster.call_bytes(peer.id, name, json)).await.ok()?.ok()
+    timeout(CALL_TIMEOUT, cluster.call_bytes(peer.id, name, json)).await.ok()?.ok()
 }
 
 /// Returns a new term, and stores it. Other nodes take a higher term at once, and a lower one after a short wait.

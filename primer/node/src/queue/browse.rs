@@ -113,7 +113,7 @@ pub struct Page {
 }
 
 /// Longest time that one page waits for the disk.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns up to `count` messages from a position on; `None` if any of them cannot be read now.
 pub(crate) async fn peek(
@@ -162,7 +162,7 @@ pub(crate) async fn read_all(
         // The asker may have given up.
         let _ = tell.send(loaded);
     });
-    let Ok(Ok(loaded)) = tokio::time::timeout(PATIENCE, told).await else { return all };
+    let Ok(Ok(loaded)) = tokio::time::timeout(TIMEOUT, told).await else { return all };
     for ((index, stub), one) in stubs.iter().zip(&loaded) {
         let item = read(&services.clock, one, stub);
         if let (Some(item), Some(place)) = (item, all.get_mut(*index)) {

@@ -19,7 +19,7 @@ use primer_core::{
 };
 
 /// Shortest wait of a pull for messages that another node dispatches.
-const LEADER_PATIENCE: Duration = Duration::from_millis(500);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A group of consumers. Each group of a queue receives every message, and one consumer of the group handles it. A
 /// group exists until it is [removed](Self::remove), or has had no consumer for the time in
@@ -143,7 +143,7 @@ impl Group {
         let mut consumer = Consumer::new(Arc::clone(place));
         self.ask(place, messages);
         let is_follower = self.shared_queue.state.lock().machine.role() == Role::Follower;
-        let wait = if is_follower { wait.max(LEADER_PATIENCE) } else { wait };
+        let wait = if is_follower { wait.max(LEADER_TIMEOUT) } else { wait };
         let end = Instant::now() + wait;
         let first = match consumer.try_next() {
             Some(first) => Some(first),

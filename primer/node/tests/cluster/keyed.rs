@@ -11,7 +11,7 @@ use primer::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{Listeners, PATIENCE, join, until, whole};
+use super::{Listeners, TIMEOUT, join, until, whole};
 use crate::sim::{Crashes, Error, Fault, Op, Random, SimDisk, What, seed};
 
 type Rows = BTreeMap<String, Vec<u8>>;
@@ -61,7 +61,7 @@ impl Process {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(PATIENCE, saved).await.expect("the disk recovers");
+        timeout(TIMEOUT, saved).await.expect("the disk recovers");
     }
 
     /// Returns the rows that a start would find if the process were killed now.

@@ -17,7 +17,7 @@ use primer::{
 };
 use tokio::{io::duplex, sync::mpsc, time::timeout};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Addresses at which nodes listen.
 type Listeners = Arc<Mutex<BTreeMap<String, mpsc::Sender<PeerStream>>>>;
@@ -85,7 +85,7 @@ fn join(node: &Node, listeners: &Listeners, id: u64) -> Cluster {
 
 /// Waits until a condition holds.
 async fn until(what: &str, is_so: impl Fn() -> bool) {
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while !is_so() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -131,7 +131,7 @@ async fn a_message_reaches_the_subscribers_at_all_nodes() {
     for (number, (node, _)) in nodes.iter().enumerate() {
         node.publish(Message::new(format!("{number}")).topic("house/kitchen/temperature")).await.unwrap();
         for subscription in &mut subscriptions {
-            let arrived = timeout(PATIENCE, subscription.next()).await.unwrap().unwrap();
+            let arrived = timeout(TIMEOUT, subscription.next()).await.unwrap().unwrap();
             assert_eq!(arrived.text(), Some(&*number.to_string()));
         }
     }
@@ -164,7 +164,7 @@ async fn a_watcher_sees_the_changes_of_other_nodes() {
     there.set("other", Some(b"1")).unwrap();
     for value in [Some(&b"80"[..]), Some(b"90"), None] {
         there.set("limit/boiler", value).unwrap();
-        let change = timeout(PATIENCE, watcher.next()).await.unwrap();
+        let change = timeout(TIMEOUT, watcher.next()).await.unwrap();
         assert_eq!((&*change.key, change.value.as_deref()), ("limit/boiler", value));
     }
 }
@@ -199,7 +199,7 @@ async fn a_program_lists_forgets_and_readmits_members() {
     let id = second.own_id();
     assert!(!first.readmit(id));
     first.forget(id);
-    timeout(PATIENCE, second.removed()).await.unwrap();
+    timeout(TIMEOUT, second.removed()).await.unwrap();
     assert!(first.list().iter().all(|member| member.id != id));
     assert!(first.readmit(id));
 }

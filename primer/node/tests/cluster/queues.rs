@@ -5,7 +5,7 @@ use std::time::Duration;
 use primer::{Consumer, Definition, Delivery, Full, KeyOf, Message, Queue};
 use tokio::time::timeout;
 
-use super::{Listeners, PATIENCE, start, until};
+use super::{Listeners, TIMEOUT, start, until};
 
 /// Returns one queue at its leader, and at the other node.
 async fn pair(definition: Definition) -> [Queue; 2] {
@@ -24,7 +24,7 @@ async fn pair(definition: Definition) -> [Queue; 2] {
 }
 
 async fn next(consumer: &mut Consumer) -> Delivery {
-    timeout(PATIENCE, consumer.next()).await.unwrap().unwrap()
+    timeout(TIMEOUT, consumer.next()).await.unwrap().unwrap()
 }
 
 #[tokio::test]
@@ -37,7 +37,7 @@ async fn verdicts_reach_the_leader_and_dead_letters_move_back() {
     drop(next(&mut worker).await);
     let slow = next(&mut worker).await;
     slow.extend(Duration::from_millis(1)).unwrap();
-    let last = away.group("default").unwrap().pull(1, PATIENCE).await.unwrap().remove(0);
+    let last = away.group("default").unwrap().pull(1, TIMEOUT).await.unwrap().remove(0);
     assert_eq!(last.attempt(), 4);
     last.reject("no paint").unwrap();
     drop(slow);
@@ -80,7 +80,7 @@ async fn a_call_is_answered_from_another_node() {
     let queues = pair(Definition::default()).await;
     for at in 0..2 {
         let answer = async { next(&mut queues[1 - at].consume(1).unwrap()).await.reply("pong").unwrap() };
-        let (answer, _) = tokio::join!(queues[at].call(Message::new("ping"), PATIENCE), answer);
+        let (answer, _) = tokio::join!(queues[at].call(Message::new("ping"), TIMEOUT), answer);
         assert_eq!(answer.unwrap().text(), Some("pong"));
     }
 }
@@ -91,7 +91,7 @@ async fn a_shutdown_hands_an_at_most_once_group_over() {
     let mut worker = away.consume(1).unwrap();
     leader.push("a").await.unwrap();
     assert_eq!(next(&mut worker).await.text(), Some("a"));
-    leader.node().shutdown(PATIENCE).await;
+    leader.node().shutdown(TIMEOUT).await;
     away.push("b").await.unwrap();
     assert_eq!(next(&mut worker).await.text(), Some("b"));
 }

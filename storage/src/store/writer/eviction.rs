@@ -9,7 +9,7 @@ use super::stream::Stream;
 use crate::{
     files::segment::Segment,
     format::block::Weight,
-    limits::{ROOM_PATIENCE, ROOM_REST},
+    limits::{ROOM_REST, ROOM_TIMEOUT},
     store::eviction::Room,
 };
 
@@ -87,7 +87,7 @@ impl Evictor {
             end: end.min(stream.next_sequence),
         });
         drop(asked);
-        self.set_making_room(stream, Some(stream.now + ROOM_PATIENCE));
+        self.set_making_room(stream, Some(stream.now + ROOM_TIMEOUT));
         stream.shared.call();
     }
 

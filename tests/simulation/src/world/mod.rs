@@ -46,7 +46,7 @@ pub(crate) const STEP: Duration = Duration::from_millis(10);
 pub(crate) const SECOND: u64 = 100;
 
 /// Steps after which a wait has failed.
-pub(crate) const PATIENCE: u64 = 40 * SECOND;
+pub(crate) const TIMEOUT: u64 = 40 * SECOND;
 
 /// True time of a run, in steps.
 #[derive(Debug, Clone, Default)]
@@ -179,7 +179,7 @@ impl World {
     /// Lets time pass until `result` returns a value.
     #[track_caller]
     pub(crate) fn until<T>(&mut self, what: &str, result: impl FnMut(&mut Self) -> Option<T>) -> T {
-        let Some(result) = self.within(PATIENCE, result) else { panic!("waited in vain: {what}") };
+        let Some(result) = self.within(TIMEOUT, result) else { panic!("waited in vain: {what}") };
         result
     }
 }

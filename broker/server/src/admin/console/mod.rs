@@ -86,7 +86,7 @@ const CLIENT_ID: &str = "http_api";
 const OWN_TOPIC: &str = "the topic is the broker's own";
 
 /// Time for a connection to end.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Bytes after which a page of messages ends.
 const PAGE_BYTES_MAX: usize = 1 << 20;
@@ -498,11 +498,9 @@ impl Console {
             state.connections.current()
         };
         // A slow connection ends later by itself.
-        let _ = timeout(
-            CLOSE_PATIENCE,
-            session.until(|state| state.is_free() || state.connections.current() != connection),
-        )
-        .await;
+        let _ =
+            timeout(CLOSE_TIMEOUT, session.until(|state| state.is_free() || state.connections.current() != connection))
+                .await;
         if discards && session.lock().is_free() {
             // The caller waits for the commit.
             let _ = end::end_session(&self.hub, &session);

@@ -14,7 +14,7 @@ use primer_mqtt::{
     },
 };
 
-use super::{super::*, Client, HERE, PATIENCE};
+use super::{super::*, Client, HERE, TIMEOUT};
 use crate::access::{AccessFiles, AccessOptions, Attempt, Guard, Identity, Verification};
 
 /// A broker with an ACL file for one test.
@@ -135,7 +135,7 @@ impl Fixture {
 }
 
 async fn timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("it takes too long")
+    tokio::time::timeout(TIMEOUT, future).await.expect("it takes too long")
 }
 
 async fn subscribe(client: &mut Client, filter: &str) -> String {

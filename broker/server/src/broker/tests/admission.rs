@@ -22,7 +22,7 @@ struct Slow {
 impl Authenticator for Slow {
     fn authenticate(&self, _: &Attempt<'_>) -> Result<Verification, ReasonCode> {
         self.asked.send(()).unwrap();
-        self.go.lock().recv_timeout(PATIENCE).unwrap();
+        self.go.lock().recv_timeout(TIMEOUT).unwrap();
         Ok(Verification::Proven)
     }
 
@@ -55,7 +55,7 @@ async fn who_is_let_in_while_access_changes_is_asked_about_again() {
     let broker = Broker::start(options, slow, Open).unwrap();
     let mut client = Client::of(&broker);
     client.connect("c").await;
-    tokio::task::spawn_blocking(move || is_asked.recv_timeout(PATIENCE).unwrap()).await.unwrap();
+    tokio::task::spawn_blocking(move || is_asked.recv_timeout(TIMEOUT).unwrap()).await.unwrap();
     may_stay.store(false, Ordering::SeqCst);
     broker.access_changed();
     go.send(()).unwrap();

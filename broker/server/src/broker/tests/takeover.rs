@@ -141,7 +141,7 @@ async fn a_stop_comes_after_what_was_sent_before_it() {
         for writer in &mut writers {
             writer.stream.write_all(&said).await.unwrap();
         }
-        broker.shutdown(PATIENCE).await; // begins before any publish was read
+        broker.shutdown(TIMEOUT).await; // begins before any publish was read
         writers
     });
     for _ in 0..50 {

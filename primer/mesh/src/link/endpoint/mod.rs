@@ -43,7 +43,7 @@ use super::{
 pub use crate::copies::redundancy::{CopySync, Redundancy};
 use crate::{
     id::{NodeId, Origin, Stamp},
-    limits::{ADDRESSES_MAX, DIALS_MAX, LOST_MS, UNSTEADY_PATIENCE_MS},
+    limits::{ADDRESSES_MAX, DIALS_MAX, LOST_MS, UNSTEADY_TIMEOUT_MS},
     membership::Observation,
     routes::{Audience, Reach},
 };
@@ -471,7 +471,7 @@ impl<W: Clone> Endpoint<W> {
     pub fn handle_tick(&mut self, now_ms: u64) -> u64 {
         self.mesh.handle_tick(now_ms);
         // The driver ends the long waits for unsteady nodes after each tick.
-        let tick_ms = self.mesh.unsteady().next().map_or(u64::MAX, |_| now_ms + UNSTEADY_PATIENCE_MS);
+        let tick_ms = self.mesh.unsteady().next().map_or(u64::MAX, |_| now_ms + UNSTEADY_TIMEOUT_MS);
         self.mesh.next_deadline_ms().min(tick_ms)
     }
 

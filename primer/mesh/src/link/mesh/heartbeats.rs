@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     id::NodeId,
-    limits::{PROBE_MS, PROBE_MS_MAX, PROBE_PATIENCE_MS, TIMES_MS},
+    limits::{PROBE_MS, PROBE_MS_MAX, PROBE_TIMEOUT_MS, TIMES_MS},
     link::frame::{Frame, Times},
     table::RowValue,
 };
@@ -70,7 +70,7 @@ impl Heartbeats {
         else {
             return true;
         };
-        let is_overdue = peer.incarnation.probes.sent_ms.is_some_and(|sent_ms| now_ms >= sent_ms + PROBE_PATIENCE_MS);
+        let is_overdue = peer.incarnation.probes.sent_ms.is_some_and(|sent_ms| now_ms >= sent_ms + PROBE_TIMEOUT_MS);
         if is_overdue || peer.presence != Presence::Steady || !peer.is_direct(now_ms) {
             return true;
         }

@@ -36,7 +36,7 @@ use crate::{
     cluster::{Cluster, Confirmation, NoReply, NodeId},
     definition::{Definition, DefinitionError},
     drops::reason_of,
-    limits::QUERY_PATIENCE,
+    limits::QUERY_TIMEOUT,
     message::{
         Message,
         item::{PushOptions, Shared},
@@ -441,7 +441,7 @@ impl Queue {
     /// Asks the leader, or waits for the next one if the local node lacks messages.
     async fn ask_leader(&self, operation: Operation) -> AtLeader<Reply> {
         let queues = &self.node.parts.queues;
-        let deadline = Instant::now() + QUERY_PATIENCE;
+        let deadline = Instant::now() + QUERY_TIMEOUT;
         while Instant::now() < deadline {
             let Some(cluster) = queues.services.cluster().filter(|_| queues.replicator.is_on()) else {
                 return AtLeader::Here;
