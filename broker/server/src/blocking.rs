@@ -23,19 +23,14 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn others_go_on_meanwhile() {
-        let (asked, question) = std::sync::mpsc::sync_channel(1);
-        let (answer, answered) = std::sync::mpsc::sync_channel(1);
-        let other = tokio::spawn(async move {
-            tokio::task::yield_now().await;
-            question.recv().map(|()| answer.send(())).is_ok()
-        });
-        let worker = tokio::spawn(async move {
+        let worker = tokio::spawn(async {
+            let (answer, answered) = std::sync::mpsc::channel();
             run(true, || {
-                asked.send(()).unwrap();
-                answered.recv_timeout(std::time::Duration::from_secs(10)).unwrap();
-            });
+                // The only worker is here, so this task runs only if another thread has taken its place.
+                tokio::spawn(async move { answer.send(()) });
+                answered.recv_timeout(std::time::Duration::from_secs(10))
+            })
         });
-        worker.await.unwrap();
-        assert!(other.await.unwrap());
+        assert_eq!(worker.await.unwrap(), Ok(()));
     }
 }
