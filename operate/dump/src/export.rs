@@ -61,6 +61,11 @@ pub(super) fn session(queue: &QueueState, deadlines: Deadlines) -> Option<(Sessi
         };
         left_out += u64::from(taken.is_none());
     }
+    // Without its client, a restored will would be published without a check of rights.
+    let has_damaged_identity = session.by.is_none() && queue.entries.get(schema::USER).is_some();
+    if has_damaged_identity && session.will.take().is_some() {
+        left_out += 1;
+    }
     session.received.sort_unstable(); // the store orders them by their lower byte
     session.released = released.into_values().collect();
     Some((session, left_out))
@@ -263,5 +268,25 @@ impl Collector {
             Some(message) => whole(message),
             None => self.left_out += 1,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_will_beside_a_damaged_identity_is_left_out() {
+        let mut queue = QueueState::default();
+        queue.name = schema::session_name("c-1");
+        let content = WillRecord::content("gone", &[], b"1");
+        queue.entries.insert(schema::WILL, &WillRecord { content, ..WillRecord::default() }.to_bytes());
+        let exported = |queue: &QueueState| {
+            let (session, left_out) = session(queue, Deadlines::default()).unwrap();
+            (session.will.is_some(), left_out)
+        };
+        assert_eq!(exported(&queue), (true, 0));
+        queue.entries.insert(schema::USER, b"no identity");
+        assert_eq!(exported(&queue), (false, 2));
     }
 }

@@ -1,4 +1,4 @@
-//! Statistics in a form for people.
+//! Time spans in a form for people.
 
 /// Formats a time span with its two largest units: `350 ms`, `12 s`, `5 m 3 s`, `2 d 4 h`.
 #[must_use]

@@ -1,7 +1,7 @@
 //! Times that look like milliseconds since 1970, and are not the time of day (docs/design/cluster.md#kinds-of-time).
 //!
 //! Each kind has a type of its own, so that the compiler refuses one in the place of another. The clock of the node
-//! makes the values. They become numbers only where bytes are encoded.
+//! makes the values. They become numbers where bytes are encoded, and where two kinds are compared on purpose.
 
 /// Moment in the time of stored deadlines (docs/design/storage.md#steady-time).
 ///

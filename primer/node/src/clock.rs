@@ -10,7 +10,7 @@
 //!
 //! Steady time, cluster time and the wall clock are nearly equal while all clocks are right, so ordinary tests miss a
 //! mix-up. The first two therefore have types, [`SteadyTime`] and [`ClusterTime`], and are numbers (`_steady_ms`,
-//! `_cluster_ms`) only where they are encoded. A number named `_unix_ms` or `wall_ms` is always the time of day, which
+//! `_cluster_ms`) where they are encoded. A number named `_unix_ms` or `wall_ms` is always the time of day, which
 //! leaves the node as a number anyway. A plain `_ms` is a span, or a time of the monotonic clock.
 
 use std::{

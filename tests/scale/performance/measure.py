@@ -97,7 +97,9 @@ def throughput(bench):
 def latency(bench):
     for rate in (bench.scaled(1_000), bench.scaled(10_000)):
         words = f"p2p -c {bench.scaled(100)} -q 1 --rate {rate}"
-        yield from bench.timed_load(f"{rate:,} a second", words, bench.programs.in_memory())
+        for run in bench.timed_load(f"{rate:,} a second", words, bench.programs.in_memory()):
+            # A broker that has delivered nothing in time has no latency.
+            yield run if run.get("latency") else {"failure": "no message has arrived", **run}
 
 
 def connections(bench):
@@ -143,7 +145,7 @@ def crash(bench):
         messages = bench.scaled(10_000 if is_slow else 50_000)
         rounds = 1 if is_slow else bench.sizes.repeats
         report = bench.report(f"crash -n {messages} --rounds {rounds}", "--broker", f"broker={command}")
-        yield {**report["brokers"][0], "row": "kill -9", "name": name}
+        yield {**report["brokers"][0], "row": "kill -9", "name": name, "kills": rounds}
 
 
 def backlog(bench):

@@ -28,8 +28,6 @@ def latencies(runs):
     def percentile(name):
         return lambda run: run["latency"][f"{name}_ms"]
 
-    # A broker that has delivered nothing in time has no latency.
-    runs = [run if run.get("latency") else {**run, "failure": "no message has arrived"} for run in runs]
     return [
         compare(own, f"{row}, {name}", percentile(name), "ms")
         for row, own in grouped(runs, "row").items()
@@ -50,11 +48,13 @@ def footprint(idle, connected):
 
 
 def durability(single, killed):
+    # A broker that has lost everything starts with an empty store.
+    with_backlog = [run for run in killed if run["lost"] < run["acknowledged"]]
     return [
         compare(killed, "messages a second, 1,000 in flight", itemgetter("acknowledged_per_second"), more_is_better=True),
         compare(single, "messages a second, one in flight", itemgetter("sent_per_second"), more_is_better=True),
-        compare(killed, "acknowledged, and lost to kill -9", lambda run: 100 * run["lost"] / run["acknowledged"], "%"),
-        compare(killed, "time to serve again", lambda run: run["seconds_to_serve"] * 1e3, "ms"),
+        compare(killed, "acknowledged messages lost to each kill -9", lambda run: round(run["lost"] / run["kills"])),
+        compare(with_backlog, "time to serve again", lambda run: run["seconds_to_serve"] * 1e3, "ms"),
     ]
 
 

@@ -103,12 +103,12 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
         }
     });
     calls::serve(hub);
-    on_with_context(hub, client_ids::MAY_CONNECT, client_ids::answer);
-    on_with_context(hub, handover::TAKE_WILL, handover::handle);
+    on_call(hub, client_ids::MAY_CONNECT, client_ids::answer);
+    on_call(hub, handover::TAKE_WILL, handover::handle);
 }
 
 /// Sets the handler of a call that replies at once.
-fn on_with_context(hub: &Arc<Hub>, name: &'static str, reply: fn(&Hub, &[u8]) -> Option<Vec<u8>>) {
+fn on_call(hub: &Arc<Hub>, name: &'static str, reply: fn(&Hub, &[u8]) -> Option<Vec<u8>>) {
     let weak = Arc::downgrade(hub);
     hub.plane.node.backend().channels().serve_bytes(name, move |body| Some(ready(reply(&*weak.upgrade()?, &body))));
 }

@@ -63,7 +63,7 @@ use prost::Message as _;
 
 use crate::access::Identity;
 
-pub(crate) use self::identity::read_publisher;
+pub(crate) use self::identity::{DamagedIdentity, read_publisher};
 pub use self::{
     identity::{IdentityRecord, identity, read_identity},
     subscription::{LogPosition, SubscriptionRecord},

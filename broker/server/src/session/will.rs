@@ -27,7 +27,7 @@ use crate::{
     access_control::AccessControl,
     limits::{QUEUED_OVERHEAD_BYTES, WAITING_WILLS_BYTES_MAX},
     publication::{Provenance, Publication, expires_at_ms, targets},
-    schema::{self, WillRecord},
+    schema::{self, DamagedIdentity, WillRecord},
     stats::Stats,
 };
 
@@ -130,8 +130,14 @@ impl Will {
     /// Reads a will that is stored beside the identity of its client; `None` if either is damaged.
     pub(crate) fn from_stored_with(value: &[u8], identity: &[u8]) -> Option<Self> {
         let mut will = Self::from_stored(value)?;
-        if let Some(identity) = schema::read_publisher(identity).ok()? {
-            will.set_user(&identity);
+        match schema::read_publisher(identity) {
+            Ok(Some(identity)) => will.set_user(&identity),
+            Ok(None) => {}
+            Err(DamagedIdentity) => {
+                let topic = will.message.topic().escape_debug();
+                tracing::warn!("The will for '{topic}' is dropped: the stored identity of its client is damaged.");
+                return None;
+            }
         }
         Some(will)
     }

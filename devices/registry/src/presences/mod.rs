@@ -211,7 +211,7 @@ impl Presences {
         state.suspicions.remove(id);
         let Some(node) = self.get(id).filter(|row| state.owns(row)).map(|row| row.link.node) else { return };
         if is_interruption {
-            self.suspicion(&mut state, id, Suspicion::Gone { node, unix_ms, reason: reason.into() });
+            self.suspect(&mut state, id, Suspicion::Gone { node, unix_ms, reason: reason.into() });
         } else {
             self.go_offline(&mut state, id, node, unix_ms, reason);
         }
@@ -366,7 +366,7 @@ impl Presences {
         let unix_ms = state.outbox.alive_unix_ms();
         self.for_each_online(|id, presence| {
             if state.owns(&presence) {
-                self.suspicion(
+                self.suspect(
                     &mut state,
                     id,
                     Suspicion::Gone { node: presence.link.node, unix_ms, reason: RESTART.into() },
@@ -375,7 +375,7 @@ impl Presences {
         });
     }
 
-    fn suspicion(&self, state: &mut State, id: &str, suspicion: Suspicion) {
+    fn suspect(&self, state: &mut State, id: &str, suspicion: Suspicion) {
         let wait_ms = if matches!(suspicion, Suspicion::Gone { .. }) {
             self.options.load().grace.as_millis() as u64
         } else {
@@ -407,7 +407,7 @@ impl Presences {
             if node == 0 {
                 from_before.extend(state.is_connected(id).then(|| id.to_owned()));
             } else if !state.reachable.contains(&node) && !state.suspicions.contains_key(id) {
-                self.suspicion(state, id, Suspicion::Gone { node, unix_ms, reason: NODE_LOST.into() });
+                self.suspect(state, id, Suspicion::Gone { node, unix_ms, reason: NODE_LOST.into() });
             }
         });
         for id in from_before {
@@ -435,11 +435,7 @@ impl Presences {
                 _ => None,
             };
             if let Some((node, reason)) = reason {
-                self.suspicion(
-                    &mut state,
-                    &id,
-                    Suspicion::Gone { node, unix_ms: self.unix_ms(), reason: reason.into() },
-                );
+                self.suspect(&mut state, &id, Suspicion::Gone { node, unix_ms: self.unix_ms(), reason: reason.into() });
             } else if after.is_none() {
                 state.counters.remove(&id);
             }
@@ -465,7 +461,7 @@ impl Presences {
             state.set_disconnected(id); // any node can get the death certificate, or the next birth
             return;
         }
-        self.suspicion(state, id, Suspicion::Displaced(Box::new(own)));
+        self.suspect(state, id, Suspicion::Displaced(Box::new(own)));
         if row.is_some_and(|row| !row.is_online) {
             self.take_back(state, id);
         }
@@ -502,7 +498,7 @@ impl Presences {
             if node == 0 || node == state.node || deputy == Some(state.node) {
                 self.go_offline(&mut state, id, node, unix_ms, &reason);
             } else if self.get(id).is_some_and(|row| row.is_online && row.link.node == node) {
-                self.suspicion(&mut state, id, Suspicion::Gone { node, unix_ms, reason }); // in case the first node dies too
+                self.suspect(&mut state, id, Suspicion::Gone { node, unix_ms, reason }); // in case the first node dies too
             }
         }
         if state.suspicions.is_empty() {
