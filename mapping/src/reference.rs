@@ -25,7 +25,7 @@ type Functions = Vec<(String, String)>;
 const INTRODUCTION: &str = "\
 # Rules: reference
 
-This page is generated from the program (`UPDATE=1 cargo test -p primer-mapping reference`).
+This page is generated from the program (`UPDATE=1 cargo test reference`).
 
 A rule consists of an identifier, a source and a function:
 

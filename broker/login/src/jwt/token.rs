@@ -1,4 +1,5 @@
 //! Token in a password, and the choice of the keys that may have signed it. `jsonwebtoken` reads and verifies it.
+//! The parent module checks its claims.
 
 use jsonwebtoken::{AlgorithmFamily, Header, Validation};
 use serde_json::{Map, Value};

@@ -1,4 +1,5 @@
 //! Retained messages for new subscriptions, looked up in steps and under the client's flow control.
+//! `subscribe::look_up_retained` decides whether a subscription gets them.
 //!
 //! A look-up waits in its session and continues when the connection has room. A wildcard over 100,000 topics therefore
 //! neither stalls the broker nor is cut off. A session has at most one look-up per filter.

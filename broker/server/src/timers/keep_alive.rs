@@ -1,5 +1,6 @@
-//! Keep alive: how long a client may be silent, and the schedule of the checks. A connection checks itself
-//! ([`has_timed_out`]) and disconnects its client with the reason code 0x8D. The schedule wakes sleeping connections.
+//! Keep alive: how long a client may be silent, and the schedule of the checks. A connection checks itself in its
+//! `check_silence`, with [`has_timed_out`], and disconnects its client with the reason code 0x8D. The schedule wakes
+//! sleeping connections.
 //!
 //! The schedule has one entry per connection, in one list per tick. A timer per connection would take more memory than
 //! the rest of an idle connection, and would be updated for every packet. An entry only triggers a look at the session,

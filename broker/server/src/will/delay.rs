@@ -1,6 +1,7 @@
 //! Will Delay Interval (MQTT 5.0, 3.1.3.2.2): the timer that the end of a connection sets, and its expiry.
 //!
-//! A connection that resumes the session cancels the timer: see `SessionState::cancel_will`.
+//! A connection that resumes the session cancels the timer: see `SessionState::cancel_will`. If the
+//! session ends before the delay, `lifecycle::end` publishes the will.
 
 use std::sync::Arc;
 
