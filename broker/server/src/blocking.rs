@@ -24,7 +24,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn others_go_on_meanwhile() {
         let worker = tokio::spawn(async {
-            let (answer, answered) = std::sync::mpsc::channel();
+            let (answer, answered) = std::sync::mpsc::sync_channel(1);
             run(true, || {
                 // The only worker is here, so this task runs only if another thread has taken its place.
                 tokio::spawn(async move { answer.send(()) });
