@@ -53,7 +53,7 @@ def durability(single, killed):
     return [
         compare(killed, "messages a second, 1,000 in flight", itemgetter("acknowledged_per_second"), more_is_better=True),
         compare(single, "messages a second, one in flight", itemgetter("sent_per_second"), more_is_better=True),
-        compare(killed, "acknowledged messages lost to each kill -9", lambda run: round(run["lost"] / run["kills"])),
+        compare(killed, "acknowledged, and lost at each kill", lambda run: round(run["lost"] / run["kills"])),
         compare(with_backlog, "time to serve again", lambda run: run["seconds_to_serve"] * 1e3, "ms"),
     ]
 
