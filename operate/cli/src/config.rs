@@ -6,12 +6,13 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use primer_config::{Flags, Settings, explain};
 
-use crate::{config_files, features, machine::ThisMachine, serve::ConfigFlags};
+use crate::{config_files, features, machine::ThisMachine, serve::ConfigFlags, system_service};
 
 /// Name of the file that `primer init` writes, and that is read from the working directory by default.
 pub(crate) const FILE: &str = "primer.toml";
 
-/// Commands for a configuration. Options and environment variables apply as in `primer serve`.
+/// Commands for a configuration. Options and environment variables apply as in `primer serve`. Without a file,
+/// root gets that of the system service.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {
     /// Check the configuration, and print "ok" and warnings, or all errors with their places. The exit code is 0 or 1.
@@ -39,10 +40,10 @@ pub(crate) struct Explain {
 
 pub(crate) fn run(what: Config) -> anyhow::Result<ExitCode> {
     match what {
-        Config::Check(flags) => return check(&flags.into_flags()),
-        Config::Show(flags) => print!("{}", explain::show(&load(&flags.into_flags())?)),
+        Config::Check(flags) => return check(&or_of_service(flags)),
+        Config::Show(flags) => print!("{}", explain::show(&load(&or_of_service(flags))?)),
         Config::Explain(Explain { all, key, flags }) => {
-            let settings = load(&flags.into_flags())?;
+            let settings = load(&or_of_service(flags))?;
             match key {
                 None => print!("{}", explain::overview(&settings, all)),
                 Some(name) => match explain::key(&settings, &name) {
@@ -53,6 +54,12 @@ pub(crate) fn run(what: Config) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the flags, with the file of the system service if they have none.
+fn or_of_service(flags: ConfigFlags) -> Flags {
+    let flags = flags.into_flags();
+    Flags { config: flags.config.or_else(|| system_service::file(FILE)), ..flags }
 }
 
 /// Checks the configuration, and prints "ok" and warnings, or returns all errors.
@@ -79,6 +86,9 @@ pub(crate) fn check(flags: &Flags) -> anyhow::Result<ExitCode> {
 pub(crate) fn source(flags: &Flags) -> String {
     match &flags.config {
         Some(file) => file.display().to_string(),
+        None if system_service::is_installed() => {
+            format!("the defaults, and not the service's file (`sudo primer config check` reads /etc/primer/{FILE})")
+        }
         None => format!("the defaults, because there is no ./{FILE} and no --config"),
     }
 }

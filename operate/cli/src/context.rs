@@ -148,7 +148,7 @@ impl Contexts {
 
 /// Returns the beginning of an error about a connection. The user may have forgotten that a context is in use.
 pub(crate) fn blame(context: &str) -> String {
-    format!("cannot connect with the context {context:?} (see `primer context`)")
+    format!("cannot connect with the context {context:?} (`primer context unset` stops using it)")
 }
 
 fn path() -> Option<PathBuf> {

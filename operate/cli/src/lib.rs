@@ -44,6 +44,7 @@ mod rules;
 mod serve;
 mod settings;
 mod store;
+mod system_service;
 mod systemd;
 mod table;
 mod units;

@@ -13,6 +13,11 @@ is "$(mode /etc/primer)" "root:primer 750"
 is "$(mode /etc/primer/primer.toml)" "root:primer 640"
 is "$(mode /var/lib/primer)" "primer:primer 700"
 is "$(dpkg -S /usr/share/man/man1/primer-serve.1.gz)" "primer: /usr/share/man/man1/primer-serve.1.gz"
+for named in $(grep -o '/usr/share/[^ ,]*' /etc/primer/primer.toml); do
+    [ -e "$named" ] || says "the configuration names $named, which is missing"
+done
+primer config check | grep -qx 'checked /etc/primer/primer.toml' || says "the service's file is not checked"
+primer queue ls 2>&1 | grep -q 'systemctl start primer' || says "the advice is not to start the service"
 [ -L /etc/systemd/system/multi-user.target.wants/primer.service ] || says "the service does not start at boot"
 
 # As the unit starts it.

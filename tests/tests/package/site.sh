@@ -5,6 +5,8 @@ set -eu
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 says() { echo "$@"; systemctl status --no-pager primer; systemctl exit; exit 1; }
 trap 'says "it ends early"' EXIT
+# With this file of container images, a package would start and stop no service.
+rm -f /usr/sbin/policy-rc.d
 
 cd /etc/mosquitto
 mosquitto_passwd -b -c passwd admin secret
@@ -49,6 +51,14 @@ ip address add 10.99.0.1/32 dev lo
 for _ in $(seq 100); do primer pub -h 10.99.0.1 -p 1884 -u boiler -P hot -t plant/x -m y && break; sleep 0.2; done
 read_it primer sub -h 10.99.0.1 -p 1884 -u admin -P secret -t 'plant/a b/#'
 
+# A second broker is told what has its port.
+(cd /tmp && timeout 60 primer serve 2>&1) | grep -q 'systemctl stop primer' || says "the service is not named"
+
+dpkg -r primer
+dpkg -i /packages/old.deb
+systemctl --quiet is-active primer || says "a new installation leaves the service stopped"
+
+rm -f /bin/kill # a small system lacks it
 systemctl reload primer
 kill -9 "$(systemctl show -P MainPID primer)"
 for _ in $(seq 300); do [ "$(systemctl show -P NRestarts primer)" = 1 ] && break; sleep 0.2; done

@@ -112,7 +112,7 @@ impl Tree {
         control.push_str(ABOUT);
         self.write("DEBIAN/control", control.as_bytes())?;
         self.write("DEBIAN/conffiles", b"/etc/primer/primer.toml\n")?;
-        for script in ["postinst", "prerm", "postrm"] {
+        for script in ["preinst", "postinst", "prerm", "postrm"] {
             let to = format!("DEBIAN/{script}");
             self.write(&to, workspace.read(&format!("packaging/debian/{script}"))?.as_bytes())?;
             fs::set_permissions(self.0.join(to), fs::Permissions::from_mode(0o755))?;

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::Connection;
-use crate::operator_socket;
+use crate::{operator_socket, system_service};
 
 const HOST: &str = "127.0.0.1";
 
@@ -68,9 +68,10 @@ impl Link {
 /// Describes a failed connection with the names of the options of `primer queue` and `primer rule`.
 fn explain(error: LinkError) -> anyhow::Error {
     match error {
-        LinkError::Refused { place, why } => anyhow!(
-            "no broker at {place}: {why}. Is it running? `primer serve` starts one here; -h and -p name another"
-        ),
+        LinkError::Refused { place, why } => {
+            let start = system_service::how_to_start();
+            anyhow!("no broker at {place}: {why}. Is it running? {start}; -h and -p name another")
+        }
         LinkError::Unix { path, why } => {
             anyhow!("no broker at {}, or none that this user may reach: {why}", path.display())
         }

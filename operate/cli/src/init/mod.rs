@@ -24,7 +24,10 @@ use self::{
     certificates::Authority,
     site::{Logins, Site},
 };
-use crate::{atomic_write, config, context::Contexts, control::Connection, data_dir, operator_socket::SERVICE_SOCKET};
+use crate::{
+    atomic_write, config, context::Contexts, control::Connection, data_dir, operator_socket::SERVICE_SOCKET,
+    system_service,
+};
 
 /// Configuration, with placeholders in braces.
 const TEMPLATE: &str = include_str!("primer.toml");
@@ -113,14 +116,14 @@ impl<'i> Setup<'i> {
         let names =
             ["server.key", "server.crt", "ca.crt"].into_iter().chain((!self.init.install).then_some(config::FILE));
         if let Some(taken) = names.map(|name| self.directory.join(name)).find(|path| path.exists()) {
-            bail!(
-                "{} exists, and nothing was changed: name another directory. --install sets up the system service, \
-                 and --renew replaces a certificate",
-                taken.display()
-            );
+            let remedy = if self.init.install {
+                "the service is set up already. `sudo systemctl start primer` starts it"
+            } else {
+                "name another directory. --install sets up the system service"
+            };
+            bail!("{} exists, and nothing was changed: {remedy}, and --renew replaces a certificate", taken.display());
         }
-        let is_of_service = std::env::current_exe().is_ok_and(|path| path == Path::new("/usr/bin/primer"));
-        if is_of_service && !self.init.install && self.init.directory.is_none() {
+        if system_service::is_installed() && !self.init.install && self.init.directory.is_none() {
             bail!("Primer is a system service here: add --install to set that up, or name a directory such as `.`");
         }
         if self.init.install {
@@ -163,8 +166,9 @@ impl<'i> Setup<'i> {
         // The users come last, because a failure after that would lose their passwords.
         let logins = if self.init.join.is_none() { site.close().await? } else { None };
         self.print_next_steps(hosts.first().unwrap_or(&self.name), logins.as_ref())?;
+        let needed = if logins.is_some() { "no options" } else { "only -u and -P" };
         match self.save_context(logins) {
-            Ok(name) => println!("\nThe context {name:?} is saved: `primer pub` and `primer sub` need no options."),
+            Ok(name) => println!("\nThe context {name:?} is saved: `primer pub` and `primer sub` need {needed}."),
             Err(error) => println!("\nNo context is saved for `primer pub` and `primer sub`: {error:#}"),
         }
         if !site.is_closed().await? {
@@ -253,6 +257,8 @@ impl<'i> Setup<'i> {
         println!("Start the broker:\n  {start}\n");
         let Some(Logins { admin, device }) = logins else {
             println!("Devices connect to {host} with the logins of the site. For TLS they need this ca.crt.");
+            println!("The site has users already, so none was created. This makes one that may do everything:");
+            println!("  {sudo}primer user create NAME --rights admin");
             return Ok(());
         };
         let cafile = quoted(&self.directory.join("ca.crt"));

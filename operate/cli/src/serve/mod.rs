@@ -83,7 +83,7 @@ pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")?;
     let served = runtime.block_on(serve(&settings, &flags, &log));
     runtime.shutdown_timeout(Duration::from_secs(1)); // a look-up of a name cannot be cancelled
-    served.map(|()| ExitCode::SUCCESS)
+    served.map(|()| ExitCode::SUCCESS).map_err(crate::system_service::explain_taken_port)
 }
 
 async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Result<()> {
