@@ -24,7 +24,8 @@ pub struct Queue {
     pub floor: u64,
     pub gone: BTreeSet<u64>,
     pub leases: BTreeMap<u64, u16>,
-    pub entries: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The driver keeps a model for each commit, and these share the values. Copies would not fit into 32 bits.
+    pub entries: BTreeMap<Vec<u8>, Arc<[u8]>>,
     /// Identity and length of the messages in the queue, by position.
     pub messages: BTreeMap<u64, (u64, usize)>,
 }
@@ -176,8 +177,8 @@ impl Found {
             if leases != wanted || state.floor() != queue.floor || *state.name != *queue.name {
                 return Some(format!("queue {id}: leases {leases:?}, not {wanted:?}; floor {}", state.floor()));
             }
-            let entries: BTreeMap<Vec<u8>, Vec<u8>> =
-                state.entries.iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
+            let entries: BTreeMap<Vec<u8>, Arc<[u8]>> =
+                state.entries.iter().map(|(key, value)| (key.to_vec(), value.into())).collect();
             if entries != queue.entries {
                 return Some(format!("queue {id}: entries {entries:?}, not {:?}", queue.entries));
             }
@@ -349,7 +350,7 @@ impl Driver {
     }
 
     pub fn put(&mut self, id: u32, key: &[u8], value: &[u8]) {
-        self.model.queues.get_mut(&id).expect("it is there").entries.insert(key.to_vec(), value.to_vec());
+        self.model.queues.get_mut(&id).expect("it is there").entries.insert(key.to_vec(), value.into());
         self.draft.change(Change::Put { queue: QueueId(id), key: key.into(), value: value.into() });
     }
 
