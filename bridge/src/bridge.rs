@@ -5,7 +5,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -98,6 +98,8 @@ pub(crate) struct Bridge {
     pub(crate) dialer: Dialer,
     pub(crate) orders: watch::Sender<Orders>,
     pub(crate) counters: Mutex<BridgeCounters>,
+    /// Number of messages that the remote has accepted at the first attempt, on any connection.
+    pub(crate) accepted: AtomicU64,
     /// States by the index of the connection.
     pub(crate) links: Mutex<BTreeMap<usize, LinkState>>,
     /// Number of echoes that the remote owes, by the hash of topic and payload.
@@ -132,6 +134,7 @@ impl Bridge {
             dialer,
             orders: watch::Sender::new(orders),
             counters: Mutex::default(),
+            accepted: AtomicU64::new(0),
             links: Mutex::default(),
             echoes: Mutex::new(RecentMap::new(ECHOES.0, ECHOES.1)),
             wants_replay: AtomicBool::new(false),
@@ -205,7 +208,7 @@ impl Bridge {
         *self.counters.lock().refused.entry(reason.replace(' ', "_")).or_default() += 1;
     }
 
-    /// Moves a message that the remote will never take to the dead letters.
+    /// Moves a message that cannot be sent at all to the dead letters.
     pub(crate) fn give_up(&self, delivery: Delivery, reason: &str, why: &str) {
         self.count_refusal(reason);
         // If the lease has ended, the message comes again.

@@ -9,7 +9,8 @@
 //!   `stats` and `connection_check` show and change bridges; `cluster_stats` joins the statistics of all nodes;
 //! - `bridge`: the shared state of a bridge's tasks; `outbox`: the queues of its messages;
 //! - `runner`: the task of one connection, with `reconnect` (which address, when) and `handshake` (CONNECT);
-//! - `link`: an open MQTT connection; `sink`: the remotes that take batches.
+//! - `link`: an open MQTT connection; `sink`: the remotes that take batches; `triage`: the retries of messages that
+//!   either kind of remote has rejected.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -39,6 +40,7 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 mod topic_map;
+mod triage;
 
 pub use self::{
     bridge::{Dialer, Dialing},

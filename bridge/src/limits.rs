@@ -40,11 +40,20 @@ pub(crate) const TURNS_MAX: usize = 8;
 /// Number of received publishes without an outcome at which a link stops reading. Binds only before 5.0.
 pub(crate) const OPEN_PUBLISHES_MAX: usize = 65_535;
 
-/// Number of hang-ups after one message at which the message becomes a dead letter.
+/// Number of hang-ups, or of failed writes to a sink, after which the bridge looks for a message as their cause.
 pub(crate) const STRIKES_MAX: u8 = 3;
+/// Number of failed retries that make a message a dead letter while the remote accepts other messages. With an error
+/// that may have any cause, a remote that fails half of all requests at random blames one message in a thousand at most.
+pub(crate) const SPECIFIC_STRIKES_MAX: u8 = 2;
+pub(crate) const VAGUE_STRIKES_MAX: u8 = 10;
+/// Maximum number and size of the rejected messages that a connection holds while it tries later ones.
+pub(crate) const SUSPECTS_MAX: usize = 10_000;
+pub(crate) const SUSPECT_BYTES_MAX: u64 = 8 << 20;
+/// Minimum number of new messages per round that are offered to a remote that accepts none.
+pub(crate) const PROBES_MIN: usize = 16;
 /// Duration of sending a topic straight to the dead letters, after hang-ups on two messages of the topic.
 pub(crate) const DENIED_TOPIC: Duration = Duration::from_secs(600);
-/// First and longest pause after a refusal that may pass.
+/// First and longest pause before a rejected message is retried.
 pub(crate) const REFUSAL_PAUSE: Backoff<Duration> =
     Backoff { first: Duration::from_millis(250), max: Duration::from_secs(30) };
 /// Pause of a link after this broker has refused a message of the remote.

@@ -172,6 +172,8 @@ struct Lane {
     consumer: Option<Consumer>,
     /// Number of messages that the consumer may lease.
     credit: usize,
+    /// Number of messages that the consumer has leased and that are held for a retry.
+    held: usize,
     /// Message that was taken and has to wait.
     first: Option<Delivery>,
     /// Pause after the last refusal; zero once the remote has accepted a message.
@@ -218,15 +220,33 @@ impl LaneConsumers {
 
     /// Returns a message to the front of the lane.
     pub(crate) fn put_back(&mut self, delivery: Delivery) {
-        if let Some(lane) = self.all.iter_mut().find(|lane| lane.spec.queue.name() == delivery.queue()) {
+        if let Some(lane) = self.lane_of(&delivery) {
             lane.first = Some(delivery);
         }
+    }
+
+    /// Notes that a message stays leased for a retry. Once such messages take half of a consumer's credit, the consumer
+    /// is replaced, so that later messages keep coming. Their leases outlive it.
+    pub(crate) fn note_held(&mut self, delivery: &Delivery) {
+        if let Some(lane) = self.lane_of(delivery) {
+            lane.held += 1;
+            if 2 * lane.held >= lane.credit {
+                lane.close();
+            }
+        }
+    }
+
+    /// Returns the limits of a message's lane, in messages and in bytes.
+    pub(crate) fn limits_of(&self, delivery: &Delivery) -> (u64, u64) {
+        let lane = self.all.iter().find(|lane| lane.spec.queue.name() == delivery.queue());
+        let definition = lane.map(|lane| lane.spec.queue.definition());
+        definition.map_or((u64::MAX, u64::MAX), |definition| (definition.max_messages as u64, definition.max_bytes))
     }
 
     /// Returns a message after a passing refusal. The lane rests, and then sends single messages until
     /// the remote accepts a message.
     pub(crate) fn postpone(&mut self, now: Instant, delivery: Delivery) {
-        if let Some(lane) = self.all.iter_mut().find(|lane| lane.spec.queue.name() == delivery.queue()) {
+        if let Some(lane) = self.lane_of(&delivery) {
             lane.close();
             if lane.resume_at.is_none() {
                 lane.pause = REFUSAL_PAUSE.after(lane.pause);
@@ -274,6 +294,10 @@ impl LaneConsumers {
     pub(crate) fn close(&mut self) {
         self.all.iter_mut().for_each(Lane::close);
     }
+
+    fn lane_of(&mut self, delivery: &Delivery) -> Option<&mut Lane> {
+        self.all.iter_mut().find(|lane| lane.spec.queue.name() == delivery.queue())
+    }
 }
 
 /// Returns the lane to ask at a step of a turn. The first `count` steps ask the lower lanes, in each eighth turn
@@ -292,7 +316,7 @@ fn choice(priority_of: impl Fn(usize) -> Option<u8>, count: usize, turn: usize, 
 
 impl Lane {
     const fn new(spec: LaneSpec) -> Self {
-        Self { spec, consumer: None, credit: 0, first: None, pause: Duration::ZERO, resume_at: None }
+        Self { spec, consumer: None, credit: 0, held: 0, first: None, pause: Duration::ZERO, resume_at: None }
     }
 
     fn next(
@@ -333,6 +357,7 @@ impl Lane {
 
     fn close(&mut self) {
         self.consumer = None;
+        self.held = 0;
         // The lease of an outbox never ends, so that the release cannot fail.
         let _ = self.first.take().map(Delivery::release);
     }

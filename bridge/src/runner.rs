@@ -18,6 +18,7 @@ use crate::{
     reconnect::{LinkFailure, Redial},
     sink::{Batcher, RemoteHistory},
     status::Phase,
+    triage::Triage,
 };
 
 /// Interval between a lazy bridge's looks at the outbox.
@@ -30,6 +31,7 @@ pub(crate) struct Runner {
     orders: Orders,
     redial: Redial,
     memory: Memory,
+    triage: Triage,
     /// Dialect that has worked, by address.
     dialects: Vec<Option<Dialect>>,
     /// Interval of the probes of the first address.
@@ -54,6 +56,7 @@ impl Runner {
         let bridge = Arc::clone(bridge);
         let memory = Memory::default();
         Self {
+            triage: Triage::new(&bridge),
             bridge,
             index,
             changes,
@@ -72,6 +75,7 @@ impl Runner {
             if !plan.connects_like(&self.orders.plan) {
                 self.redial.reset();
                 self.dialects.clear();
+                self.triage.reset();
             }
             plan = Arc::clone(&self.orders.plan);
             self.dialects.resize(plan.endpoints.len(), None);
@@ -80,6 +84,7 @@ impl Runner {
                 RunRequest::Rest(phase) => {
                     self.bridge.show(self.index, |state| *state = LinkState { phase, ..LinkState::default() });
                     self.memory = Memory::default(); // another node may use the session
+                    self.triage.reset();
                     self.redial.reset();
                     next_change(&mut self.changes, &mut self.orders, self.index).await;
                 }
@@ -163,8 +168,9 @@ impl Runner {
         let mut returning = std::pin::pin!(returning);
         let mut first = None;
         let mut is_closing = false;
+        let session = format!("{shown} {client_id}");
         let mut link =
-            Link::new(&bridge, self.index, &self.orders, opened, format!("{shown} {client_id}"), &mut self.memory);
+            Link::new(&bridge, self.index, &self.orders, opened, session, &mut self.memory, &mut self.triage);
         let ending = loop {
             tokio::select! {
                 biased;
@@ -195,13 +201,14 @@ impl Runner {
     async fn write_batches(&mut self, plan: &Plan) -> Option<(String, LinkFailure, Duration)> {
         let bridge = Arc::clone(&self.bridge);
         let begun = Instant::now();
-        let mut batcher = Batcher::new(&bridge, self.index, &self.orders, self.redial.address, self.history);
+        let mut batcher =
+            Batcher::new(&bridge, self.index, &self.orders, self.redial.address, self.history, &mut self.triage);
         let is_stand_in = self.redial.address > 0 && plan.definition.prefer_first;
         let result = loop {
             tokio::select! {
                 biased;
                 change = next_change(&mut self.changes, &mut self.orders, self.index) => match change {
-                    Change::Minor(_) => batcher.follow(&self.orders),
+                    Change::Minor(is_retry) => batcher.follow(&self.orders, is_retry),
                     Change::Close(closing) => break batcher.finish(closing).await,
                 },
                 failure = batcher.run() => break Err(failure),
@@ -234,6 +241,7 @@ impl Runner {
                 biased;
                 change = next_change(&mut self.changes, &mut self.orders, self.index) => {
                     if let Change::Minor(true) = change {
+                        self.triage.reset();
                         return self.redial.reset();
                     }
                 }

@@ -63,19 +63,20 @@ use crate::{
     handshake::{self, Opened},
     limits::{
         ANSWERS_BYTES_MAX, BACKLOG_SILENCE, DRAIN, EXCHANGES_V3_MAX, LARGE_BYTES, OPEN_PUBLISHES_MAX, OUTPUT_BYTES,
-        PRECEDENCE, REVIEW, STALL_PAUSE, STRIKES_MAX, TURNS_MAX, UPKEEP,
+        PRECEDENCE, REVIEW, STALL_PAUSE, TURNS_MAX, UPKEEP,
     },
     outbox::LaneConsumers,
     plan::qos_of,
     rate_limit::Throttle,
     reconnect::LinkFailure,
     status::Phase,
+    triage::{Attempt, Rejection, RejectionKind, Triage},
 };
 
 /// Time for the remote to close the connection after DISCONNECT. Closing first could destroy the last packets.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// Subject of the problem of a remote that refuses messages.
+/// Subject of the problem of a remote that asks the bridge to try again later.
 const REFUSING: &str = "refusing";
 
 fn hash(value: impl std::hash::Hash) -> u64 {
@@ -87,7 +88,7 @@ fn hash(value: impl std::hash::Hash) -> u64 {
 pub(crate) struct Memory {
     /// Address and client identifier of the session that `window` and `received` belong to.
     session: Option<String>,
-    window: Window<Delivery>,
+    window: Window<Attempt>,
     /// Identifiers and fingerprints of received exchanges without PUBREL.
     received: Vec<(PacketId, Option<u32>)>,
     unstored: Unstored,
@@ -118,6 +119,7 @@ fn is_split(bridge: &Bridge) -> bool {
 pub(crate) struct Link<'l> {
     context: LinkContext<'l>,
     memory: &'l mut Memory,
+    triage: &'l mut Triage,
     socket: LinkSocket,
     lanes: LaneConsumers,
     refill: Refill,
@@ -173,6 +175,7 @@ impl<'l> Link<'l> {
         opened: Opened,
         session: String,
         memory: &'l mut Memory,
+        triage: &'l mut Triage,
     ) -> Self {
         let Opened { stream, rest, terms } = opened;
         let plan = &orders.plan;
@@ -220,7 +223,9 @@ impl<'l> Link<'l> {
             wake_at: now,
             context: LinkContext { bridge, index, plan: Arc::clone(plan), terms, own, notify_topic },
             memory,
+            triage,
         };
+        link.triage.handle_connect(now);
         link.memory.session = Some(session);
         released.into_iter().for_each(|id| link.release(now, id));
         link.notify(now, b"1", QoS::AtLeastOnce);
@@ -234,6 +239,8 @@ impl<'l> Link<'l> {
         self.subscriptions.is_due = true;
         if is_retry {
             self.lanes.hurry(Instant::now());
+            self.lanes.close();
+            self.triage.reset();
             self.memory.poison = Poison::default();
             self.memory.suspects.hurry();
             self.receiver.hurry();
@@ -256,7 +263,7 @@ impl<'l> Link<'l> {
         self.memory.was_split = is_split(self.context.bridge);
         self.memory.has_left = matches!(ending, Ending::Closed);
         let is_hang_up = matches!(ending, Ending::HungUp(_));
-        let (messages, culprit) = self.memory.window.end(is_hang_up, key_of);
+        let (messages, culprit) = self.memory.window.end(is_hang_up, |attempt| key_of(attempt));
         let is_blamed = is_hang_up && (culprit.is_some() || !messages.is_empty()) && self.memory.poison.is_isolated();
         for filter in self.subscriptions.unanswered().filter(|_| is_hang_up) {
             self.memory.suspects.handle_hang_up(Instant::now(), filter.clone());
@@ -264,8 +271,8 @@ impl<'l> Link<'l> {
         let is_blamed = is_blamed || self.subscriptions.is_probing && self.subscriptions.is_asking();
         let has_progress = self.finished > 0 && !messages.is_empty();
         self.context.bridge.counters.lock().again += messages.len() as u64;
-        messages.into_iter().for_each(|delivery| drop(delivery.release()));
-        culprit.into_iter().for_each(|delivery| self.condemn(delivery));
+        messages.into_iter().for_each(|attempt| self.triage.handle_unanswered(attempt));
+        culprit.into_iter().for_each(|attempt| self.handle_hang_up(attempt));
         self.finish_receiving().await;
         let lost = LinkFailure::Lost(self.times.opened.elapsed());
         match ending {
@@ -448,6 +455,7 @@ impl<'l> Link<'l> {
     fn report(&self) {
         self.context.show(|state| {
             state.in_flight = self.memory.window.flights().len();
+            self.triage.report(&mut state.problems);
             if self.subscriptions.is_ready {
                 state.phase = Phase::Connected;
                 state.error = None;
@@ -490,28 +498,33 @@ impl Link<'_> {
                 break;
             }
             let messages = || self.memory.window.flights().iter().filter_map(|one| one.message.as_ref());
-            let Some((delivery, is_live)) =
-                self.lanes.next(cx, now, |queue| messages().any(|one| one.queue() == queue))
-            else {
+            let is_busy = |queue: &str| messages().any(|message| message.queue() == queue);
+            let Some(attempt) = self.triage.next(cx, now, &mut self.lanes, is_busy) else {
+                self.triage.deadline().into_iter().for_each(|at| self.wake_at = self.wake_at.min(at));
                 break;
             };
-            match self.publish(now, now_ms, &delivery, is_live) {
-                Ok(Some((id, awaits, history))) => self.await_answer(now, id, awaits, Some((delivery, history))),
-                Ok(None) => self.finish(delivery),
+            match self.publish(now, now_ms, &attempt) {
+                Ok(Some((id, awaits, history))) => self.await_answer(now, id, awaits, Some((attempt, history))),
+                Ok(None) => {
+                    let delivery = self.triage.withdraw(attempt);
+                    self.finish(delivery);
+                }
                 Err(SendBlocker::Wait) => {
-                    self.lanes.put_back(delivery);
+                    self.triage.put_back(&mut self.lanes, attempt);
                     break;
                 }
-                Err(SendBlocker::Expired) => drop(delivery.release()), // the queue counts it
+                Err(SendBlocker::Expired) => drop(self.triage.withdraw(attempt).release()), // the queue counts it
                 Err(SendBlocker::Looped) => {
                     self.context.bridge.counters.lock().looped += 1;
-                    self.leave_out(delivery);
+                    self.leave_out(attempt);
                 }
                 Err(SendBlocker::Superseded) => {
                     self.context.bridge.counters.lock().superseded += 1;
-                    self.leave_out(delivery);
+                    self.leave_out(attempt);
                 }
-                Err(SendBlocker::Never(reason, why)) => self.context.bridge.give_up(delivery, reason, &why),
+                Err(SendBlocker::Never(reason, why)) => {
+                    self.context.bridge.give_up(self.triage.withdraw(attempt), reason, &why);
+                }
             }
             taken += 1;
         }
@@ -524,8 +537,7 @@ impl Link<'_> {
         &mut self,
         now: Instant,
         now_ms: u64,
-        delivery: &Delivery,
-        is_live: bool,
+        delivery: &Attempt,
     ) -> Result<Option<(PacketId, Awaits, History)>, SendBlocker> {
         let message = delivery.message();
         let version = self.context.version();
@@ -536,19 +548,21 @@ impl Link<'_> {
         if qos_max == QoS::AtMostOnce && self.is_superseded(delivery) {
             return Err(SendBlocker::Superseded);
         }
-        let qos =
-            if is_live { QoS::AtMostOnce } else { qos_of(delivery.sent().qos).min(qos_max).max(QoS::AtLeastOnce) };
-        let qos = qos.min(self.context.terms.qos_max);
+        let qos = self.qos_for(delivery, qos_max);
         let key = (qos == QoS::ExactlyOnce || self.memory.window.has_unfinished()).then(|| key_of(delivery));
-        let history = key.map(|key| self.memory.window.history(key)).unwrap_or_default();
+        let history = match delivery.last_rejection() {
+            Some(RejectionKind::HangUp) => History::ISOLATED,
+            _ => key.map(|key| self.memory.window.history(key)).unwrap_or_default(),
+        };
         let is_two_way = (delivery.sent().retain || self.context.expects_echoes())
             && self.context.plan.map_in(&topic, None).is_some();
         if self.has_to_wait(now, qos, history, is_two_way && delivery.sent().retain) {
             return Err(SendBlocker::Wait);
         }
+        let may_be_stale = mark.is_some() || delivery.is_overtaken;
         let retain = delivery.sent().retain
             && self.context.terms.retains
-            && (mark.is_none() || self.context.is_still_retained(delivery));
+            && (!may_be_stale || self.context.is_still_retained(delivery));
         let mut own_properties = std::mem::take(&mut self.properties);
         let mut frame = PublishFrame {
             dup: false,
@@ -596,6 +610,14 @@ impl Link<'_> {
         Ok(Some((id, if qos == QoS::ExactlyOnce { Awaits::PubRec } else { Awaits::PubAck }, history)))
     }
 
+    /// Returns the QoS to send a message with. A stored message needs an acknowledgement, so it gets at least QoS 1.
+    fn qos_for(&self, delivery: &Attempt, qos_max: QoS) -> QoS {
+        if delivery.is_live() {
+            return QoS::AtMostOnce;
+        }
+        qos_of(delivery.sent().qos).min(qos_max).max(QoS::AtLeastOnce).min(self.context.terms.qos_max)
+    }
+
     /// Counts a publish of `len` bytes, and charges it to the rate limits.
     fn record_sent(&mut self, now: Instant, len: usize) {
         let (rate, rate_bytes) = rates(&self.context.plan, &self.context.terms);
@@ -624,7 +646,7 @@ impl Link<'_> {
     }
 
     /// Notes the packet at the end of the output as unanswered.
-    fn await_answer(&mut self, now: Instant, id: PacketId, awaits: Awaits, message: Option<(Delivery, History)>) {
+    fn await_answer(&mut self, now: Instant, id: PacketId, awaits: Awaits, message: Option<(Attempt, History)>) {
         if self.memory.window.flights().is_empty() {
             self.times.waiting = now;
         }
@@ -640,7 +662,7 @@ impl Link<'_> {
     }
 
     /// Takes the packet that an answer belongs to out of the window.
-    fn take_answered(&mut self, now: Instant, id: PacketId, awaits: Awaits) -> Option<Flight<Delivery>> {
+    fn take_answered(&mut self, now: Instant, id: PacketId, awaits: Awaits) -> Option<Flight<Attempt>> {
         let (flight, is_oldest) = self.memory.window.answer(id, awaits)?;
         if is_oldest {
             self.times.waiting = now;
@@ -650,8 +672,7 @@ impl Link<'_> {
 
     /// Handles PUBACK or PUBREC.
     fn handle_ack(&mut self, now: Instant, ack: &Ack<'_>, awaits: Awaits) {
-        let Some(Flight { message: Some(delivery), history, sent_at, .. }) =
-            self.take_answered(now, ack.packet_id, awaits)
+        let Some(Flight { message: Some(attempt), sent_at, .. }) = self.take_answered(now, ack.packet_id, awaits)
         else {
             return;
         };
@@ -665,6 +686,7 @@ impl Link<'_> {
             });
         }
         if !ack.reason.is_error() {
+            let delivery = self.triage.handle_acceptance(now, attempt);
             self.finish(delivery);
             if awaits == Awaits::PubRec {
                 Delivery::ack_all(self.acknowledged.drain(..)); // before the exchange is removed from the store
@@ -676,30 +698,36 @@ impl Link<'_> {
             self.exchanges.set(Direction::Out, ack.packet_id, None);
         }
         let said = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
-        let why = format!(
-            "the remote has refused a message to {:?}: {}{said}",
-            self.context.plan.map_out(delivery.topic()).0,
-            ack.reason
-        );
-        let strikes = history.strikes + u8::from(ack.reason == ReasonCode::UNSPECIFIED_ERROR);
-        let is_final = [ReasonCode::NOT_AUTHORIZED, ReasonCode::TOPIC_NAME_INVALID, ReasonCode::PAYLOAD_FORMAT_INVALID];
-        if is_final.contains(&ack.reason) || strikes >= STRIKES_MAX {
-            self.recover(&delivery);
-            return self.context.bridge.give_up(delivery, ack.reason.name(), &why);
-        }
-        self.context.bridge.count_refusal(ack.reason.name());
+        let topic = self.context.plan.map_out(attempt.topic()).0;
+        let summary = format!("the remote rejected a message to {topic:?}: {}{said}", ack.reason);
+        let kind = match ack.reason {
+            ReasonCode::QUOTA_EXCEEDED | ReasonCode::PACKET_IDENTIFIER_IN_USE => {
+                return self.postpone(now, attempt, ack.reason, &summary);
+            }
+            ReasonCode::NOT_AUTHORIZED | ReasonCode::TOPIC_NAME_INVALID | ReasonCode::PAYLOAD_FORMAT_INVALID => {
+                RejectionKind::Specific
+            }
+            _ => RejectionKind::Vague,
+        };
+        self.recover(&attempt);
+        let rejection = Rejection { kind, reason: ack.reason.name().to_owned(), summary, detail: String::new() };
+        self.triage.handle_rejection(now, &mut self.lanes, attempt, &rejection);
+    }
+
+    /// Pauses the lane of a message that the remote cannot accept right now. Such a message is never blamed.
+    fn postpone(&mut self, now: Instant, attempt: Attempt, reason: ReasonCode, summary: &str) {
+        self.context.bridge.count_refusal(reason.name());
         self.context.bridge.counters.lock().again += 1;
         self.context.show(|state| {
-            drop(state.problems.insert(REFUSING.to_owned(), format!("{why}; the bridge tries again")));
+            drop(state.problems.insert(REFUSING.to_owned(), format!("{summary}; the bridge tries again")));
         });
-        self.memory.window.remember(key_of(&delivery), None, History { strikes, is_suspect: false });
-        self.lanes.postpone(now, delivery);
+        self.lanes.postpone(now, self.triage.withdraw(attempt));
     }
 
     /// Removes a message from the outbox without sending it.
-    fn leave_out(&mut self, delivery: Delivery) {
+    fn leave_out(&mut self, attempt: Attempt) {
         self.finished += 1;
-        self.acknowledged.push(delivery);
+        self.acknowledged.push(self.triage.withdraw(attempt));
     }
 
     fn finish(&mut self, delivery: Delivery) {
@@ -727,14 +755,21 @@ impl Link<'_> {
         self.await_answer(now, id, Awaits::PubComp, None);
     }
 
-    /// Gives up a message on which the remote has hung up each time.
-    fn condemn(&mut self, delivery: Delivery) {
-        let topic = self.context.plan.map_out(delivery.topic()).0;
-        let why = format!(
-            "the remote has hung up {STRIKES_MAX} times on this message to {topic:?}: check its policy and its limits"
-        );
-        self.memory.poison.handle_culprit(Instant::now(), delivery.topic());
-        self.context.bridge.give_up(delivery, "hang_up", &why);
+    /// Treats it as a rejection that the remote has hung up on a message that was sent alone.
+    fn handle_hang_up(&mut self, attempt: Attempt) {
+        let local_topic = attempt.topic().to_owned();
+        let topic = self.context.plan.map_out(&local_topic).0;
+        let rejection = Rejection {
+            kind: RejectionKind::HangUp,
+            reason: "hang_up".to_owned(),
+            summary: format!("the remote closes the connection on a message to {topic:?}: check its policy and limits"),
+            detail: String::new(),
+        };
+        let now = Instant::now();
+        self.memory.poison.handle_hang_up();
+        if self.triage.handle_rejection(now, &mut self.lanes, attempt, &rejection) {
+            self.memory.poison.handle_culprit(now, &local_topic);
+        }
     }
 
     /// Publishes the state of the bridge at the remote, if the definition asks for that.

@@ -37,8 +37,14 @@ impl Poison {
         self.last.iter_mut().for_each(|(_, has_others)| *has_others = true);
     }
 
+    /// Counts a message on which the remote has hung up when it was sent alone.
+    pub(super) const fn handle_hang_up(&mut self) {
+        self.in_a_row = self.in_a_row.saturating_add(1);
+    }
+
+    /// Records that such a message has become a dead letter. The remote accepts other messages, then.
     pub(super) fn handle_culprit(&mut self, now: Instant, topic: &str) {
-        self.in_a_row += 1;
+        self.in_a_row = 0;
         self.denied.retain(|_, until| now < *until);
         if self.last.as_ref().is_some_and(|(last, has_others)| last == topic && *has_others)
             && self.denied.len() < DENIED_MAX

@@ -29,6 +29,11 @@ pub(super) struct History {
     pub(super) is_suspect: bool,
 }
 
+impl History {
+    /// History of a message that is known to cause hang-ups. It is sent alone, and the next hang-up counts against it.
+    pub(super) const ISOLATED: Self = Self { strikes: STRIKES_MAX, is_suspect: true };
+}
+
 #[derive(Debug)]
 pub(super) struct Flight<M> {
     pub(super) id: PacketId,

@@ -11,21 +11,19 @@ use std::{
 use primer::Delivery;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::{Refusal, Sink, Target, Verdict, Write};
+use super::{Sink, Target, Verdict, Write};
 use crate::{
     bridge::{Bridge, Orders},
     definition::Body,
     endpoint::Remote,
-    limits::{BATCH_BULK, BATCH_HTTP, BODY_BYTES, RECORD_BYTES, SLOWNESS_MAX, STRIKES_MAX},
+    limits::{BATCH_BULK, BATCH_HTTP, BODY_BYTES, RECORD_BYTES, REFUSAL_PAUSE, SLOWNESS_MAX, STRIKES_MAX},
     link::Closing,
     outbox::LaneConsumers,
     plan::Plan,
     rate_limit::Throttle,
     status::Phase,
+    triage::{Attempt, Rejection, RejectionKind, Triage},
 };
-
-/// Number of messages in a row on which a remote may fail before it counts as down. It is below every prefetch.
-const SUSPECTS_MAX: usize = BATCH_HTTP;
 
 /// Reason why sending cannot go on, and the least pause that the remote asks for.
 type Failure = (String, Duration);
@@ -35,30 +33,31 @@ type Failure = (String, Duration);
 pub(crate) struct RemoteHistory {
     /// Number of recent time-outs, each of which has halved the batch and doubled the patience.
     slowness: u32,
-    /// Number of batches in a row on which the remote has [failed](Verdict::Failed).
+    /// Number of batches in a row that the remote has rejected with a [vague](RejectionKind::Vague) error.
     failures: u8,
 }
 
-/// Sender to one address. Dropping the sender returns all messages to the outbox.
+/// Sender to one address. Dropping the sender returns its batches to the outbox.
 pub(crate) struct Batcher<'b> {
     bridge: &'b Bridge,
     index: usize,
     plan: Arc<Plan>,
     address: usize,
     lanes: LaneConsumers,
+    triage: &'b mut Triage,
     throttle: Throttle,
     /// The sink, while it is open and no write has it.
     sink: Option<Box<dyn Sink>>,
-    /// Batches to send, oldest first. A batch that the remote refuses is split, until the bad messages are alone.
-    batches: VecDeque<Vec<Delivery>>,
+    /// Batches to send, oldest first. A rejected batch is split until the rejected messages are alone.
+    batches: VecDeque<Vec<Attempt>>,
     /// Write of the first batch, and the time of its start.
     writing: Option<(Write, Instant)>,
     has_progress: bool,
     pub(crate) history: RemoteHistory,
-    /// Messages on which the remote has failed alone. They wait until it has taken another message.
-    suspects: Vec<Delivery>,
-    /// Number of the first batches that are such suspects, on their second trial.
-    retrials: usize,
+    begun: Instant,
+    /// True if the last batch was a single message, and was rejected. The next one is likely to be rejected as well,
+    /// and sending it alone saves splitting a batch.
+    sends_singly: bool,
     /// True once the remote has failed because of a message. The search for the next such message then begins at once.
     has_found_culprit: bool,
 }
@@ -94,6 +93,7 @@ impl<'b> Batcher<'b> {
         orders: &Orders,
         address: usize,
         history: RemoteHistory,
+        triage: &'b mut Triage,
     ) -> Self {
         Self {
             bridge,
@@ -101,21 +101,26 @@ impl<'b> Batcher<'b> {
             plan: Arc::clone(&orders.plan),
             address,
             lanes: LaneConsumers::new(&orders.lanes, prefetch(&orders.plan)),
+            triage,
             throttle: Throttle::default(),
             sink: None,
             batches: VecDeque::new(),
             writing: None,
             has_progress: false,
             history,
-            suspects: Vec::new(),
-            retrials: 0,
+            begun: Instant::now(),
+            sends_singly: false,
             has_found_culprit: false,
         }
     }
 
-    pub(crate) fn follow(&mut self, orders: &Orders) {
+    pub(crate) fn follow(&mut self, orders: &Orders, is_retry: bool) {
         self.plan = Arc::clone(&orders.plan);
         self.lanes.change(&orders.lanes, prefetch(&self.plan));
+        if is_retry {
+            self.lanes.close();
+            self.triage.reset();
+        }
     }
 
     /// Returns true if the remote has accepted messages.
@@ -171,18 +176,17 @@ impl<'b> Batcher<'b> {
         }
         let (sink, verdict) = outcome.map_err(|why| (why, Duration::ZERO))?;
         self.sink = Some(sink);
-        let has_failed = matches!(verdict, Verdict::Failed(_));
         match verdict {
             Verdict::Accepted { except } => self.handle_acceptance(except),
-            Verdict::Failed(refusal) => self.handle_failure(refusal)?,
-            Verdict::Refused(refusal) => self.handle_refusal(&refusal),
-            Verdict::Postponed(refusal, pause) => {
-                self.report(&refusal);
-                return Err((refusal.summary, pause));
+            Verdict::Rejected(rejection) => self.handle_rejection(rejection)?,
+            Verdict::Postponed(rejection, pause) => {
+                self.report(&rejection);
+                return Err((rejection.summary, pause));
             }
         }
-        if !has_failed {
-            self.show_connected(Some(took));
+        self.show_connected(Some(took));
+        if self.triage.is_backing_off() && self.plan.endpoints.len() > 1 && self.begun.elapsed() > REFUSAL_PAUSE.max {
+            return Err(("the remote rejects all messages".to_owned(), Duration::ZERO)); // tries the next address
         }
         Ok(())
     }
@@ -203,10 +207,15 @@ impl<'b> Batcher<'b> {
         if let Some(at) = self.throttle.wait_until(Instant::now()) {
             sleep_until(at).await;
         }
-        if self.batches.is_empty() {
+        while self.batches.is_empty() {
             self.lanes.review();
-            let batch = poll_fn(|cx| self.poll_batch(cx)).await;
-            self.batches.push_back(batch);
+            let deadline = self.triage.deadline();
+            let next = poll_fn(|cx| self.poll_batch(cx));
+            let batch = match deadline {
+                Some(deadline) => timeout_at(deadline, next).await.ok(),
+                None => Some(next.await),
+            };
+            self.batches.extend(batch.filter(|batch| !batch.is_empty()));
         }
         // A crash must neither repeat the last batch as well, nor forget a message that the remote has.
         // A failed disk has its own alarm, and is no reason to hold messages back.
@@ -222,92 +231,87 @@ impl<'b> Batcher<'b> {
         self.writing = Some((write, Instant::now()));
     }
 
-    fn poll_batch(&mut self, cx: &std::task::Context<'_>) -> Poll<Vec<Delivery>> {
+    /// Takes the next batch. It is empty if all of its messages have expired.
+    fn poll_batch(&mut self, cx: &std::task::Context<'_>) -> Poll<Vec<Attempt>> {
         let definition = &self.plan.definition;
         let now = Instant::now();
         let now_ms = self.bridge.broker.node().backend().clock().now_ms();
         let by_rate = definition.rate.map_or(usize::MAX, |rate| rate.ceil() as usize);
-        let count = (batch_max(&self.plan).min(by_rate) >> self.history.slowness).max(1);
+        let count =
+            if self.sends_singly { 1 } else { (batch_max(&self.plan).min(by_rate) >> self.history.slowness).max(1) };
         let mut room = definition.max_packet_size.map_or(BODY_BYTES, |size| size.bytes()) >> self.history.slowness;
         let mut batch = Vec::new();
+        let mut has_expired = false;
         while batch.len() < count
-            && let Some((delivery, _)) = self.lanes.next(cx, now, |_| false)
+            && let Some(attempt) = self.triage.next(cx, now, &mut self.lanes, |_| false)
         {
-            let len = weight(&self.plan, &delivery);
-            if delivery.message().is_expired(now_ms) {
-                drop(delivery.release()); // the queue counts it
+            let len = weight(&self.plan, &attempt);
+            if attempt.message().is_expired(now_ms) {
+                has_expired = true;
+                drop(self.triage.withdraw(attempt).release()); // the queue counts it
             } else if len > room && !batch.is_empty() {
-                self.lanes.put_back(delivery);
+                self.triage.put_back(&mut self.lanes, attempt);
                 break;
             } else {
                 room = room.saturating_sub(len + 1);
-                batch.push(delivery);
+                batch.push(attempt);
             }
         }
-        if batch.is_empty() { Poll::Pending } else { Poll::Ready(batch) }
+        // Expired suspects change the deadline and the problems of the triage, so the caller has to look again.
+        if has_expired {
+            self.bridge.show(self.index, |state| self.triage.report(&mut state.problems));
+        }
+        if batch.is_empty() && !has_expired { Poll::Pending } else { Poll::Ready(batch) }
     }
 
-    fn handle_acceptance(&mut self, except: Vec<(usize, Refusal)>) {
-        let refusals = BTreeMap::from_iter(except);
+    fn handle_acceptance(&mut self, except: Vec<(usize, Rejection)>) {
+        let now = Instant::now();
+        let rejections = BTreeMap::from_iter(except);
         let mut accepted = Vec::new();
-        for (index, delivery) in self.take_first_batch().into_iter().enumerate() {
-            match refusals.get(&index) {
-                Some(refusal) => self.bridge.give_up(delivery, &refusal.reason, &refusal.to_string()),
-                None => accepted.push(delivery),
+        // The rejections come first, so that all messages that were accepted along with them count against them.
+        for (index, attempt) in self.batches.pop_front().into_iter().flatten().enumerate() {
+            match rejections.get(&index) {
+                Some(rejection) => drop(self.triage.handle_rejection(now, &mut self.lanes, attempt, rejection)),
+                None => accepted.push(attempt),
             }
         }
-        self.has_progress = true;
+        self.has_progress |= !accepted.is_empty();
+        self.sends_singly = false;
         self.bridge.counters.lock().acknowledged += accepted.len() as u64;
-        Delivery::ack_all(accepted);
-        if !self.has_found_culprit && self.suspects.is_empty() && self.batches.is_empty() {
+        Delivery::ack_all(Vec::from_iter(
+            accepted.into_iter().map(|attempt| self.triage.handle_acceptance(now, attempt)),
+        ));
+        if !self.has_found_culprit && !self.triage.has_suspects() && self.batches.is_empty() {
             self.history.failures = 0;
         }
-        self.retrials += self.suspects.len();
-        self.suspects.drain(..).rev().for_each(|suspect| self.batches.push_front(vec![suspect]));
     }
 
-    fn take_first_batch(&mut self) -> Vec<Delivery> {
-        self.retrials = self.retrials.saturating_sub(1);
-        self.batches.pop_front().unwrap_or_default()
-    }
-
-    /// Tells a remote that is down from one that fails on certain messages.
+    /// Splits a rejected batch, or passes its only message to the triage.
     ///
-    /// At first the batch only comes again, which keeps the order. Then it is split. A message is given up if the remote
-    /// fails on it alone, takes a later message, and fails on it again.
-    fn handle_failure(&mut self, refusal: Refusal) -> Result<(), Failure> {
-        self.history.failures = self.history.failures.saturating_add(1);
-        let is_searching = self.history.failures > STRIKES_MAX;
-        let is_alone = self.batches.front().is_some_and(|batch| batch.len() == 1);
-        let suspects = self.suspects.len() + 1;
-        let has_later_message = suspects < self.lanes.backlog().min(SUSPECTS_MAX);
-        if is_searching && (!is_alone || self.retrials > 0) {
-            self.has_found_culprit |= is_alone;
-            self.handle_refusal(&refusal);
-            // The remote may be down again, so each verdict needs a success of its own before it.
-            let untried = self.batches.drain(..std::mem::take(&mut self.retrials));
-            self.suspects.extend(untried.flatten());
-        } else if is_searching && has_later_message {
-            self.suspects.extend(self.batches.pop_front().unwrap_or_default());
-        } else {
-            self.report(&refusal);
-            return Err((refusal.summary, Duration::ZERO));
+    /// A vague error usually means that the remote is down for a moment. The whole batch is therefore retried a few times
+    /// first, which keeps the order and spares the remote.
+    fn handle_rejection(&mut self, rejection: Rejection) -> Result<(), Failure> {
+        if rejection.kind == RejectionKind::Vague {
+            self.history.failures = self.history.failures.saturating_add(1);
+            if self.history.failures <= STRIKES_MAX {
+                self.report(&rejection);
+                return Err((rejection.summary, Duration::ZERO));
+            }
+        }
+        let mut batch = self.batches.pop_front().unwrap_or_default();
+        if batch.len() > 1 {
+            self.batches.push_front(batch.split_off(batch.len() / 2));
+            self.batches.push_front(batch);
+        } else if let Some(attempt) = batch.pop() {
+            self.sends_singly = true;
+            self.has_found_culprit |=
+                self.triage.handle_rejection(Instant::now(), &mut self.lanes, attempt, &rejection);
         }
         Ok(())
     }
 
-    fn handle_refusal(&mut self, refusal: &Refusal) {
-        let mut batch = self.take_first_batch();
-        if batch.len() > 1 {
-            self.batches.push_front(batch.split_off(batch.len() / 2));
-            self.batches.push_front(batch);
-        } else if let Some(culprit) = batch.pop() {
-            self.bridge.give_up(culprit, &refusal.reason, &refusal.to_string());
-        }
-    }
-
-    /// Counts a passing refusal, and logs the first of each reason.
-    fn report(&self, refusal: &Refusal) {
+    /// Counts a rejection that ends the connection, and logs the first of each reason.
+    fn report(&self, refusal: &Rejection) {
         self.bridge.count_refusal(&refusal.reason);
         self.bridge.show(self.index, |state| {
             if state.logged.insert(String::new(), refusal.reason.clone()).as_ref() != Some(&refusal.reason) {
@@ -326,6 +330,7 @@ impl<'b> Batcher<'b> {
             state.window = batch_max(&self.plan);
             state.ack_ms = took.map(|took| took.as_secs_f64() * 1e3);
             state.logged.clear();
+            self.triage.report(&mut state.problems);
         });
     }
 }
@@ -334,7 +339,6 @@ impl Drop for Batcher<'_> {
     fn drop(&mut self) {
         self.lanes.close();
         self.bridge.counters.lock().again += self.batches.front().map_or(0, Vec::len) as u64;
-        let unsent = self.suspects.drain(..).chain(self.batches.drain(..).flatten());
-        unsent.for_each(|delivery| drop(delivery.release()));
+        self.batches.drain(..).flatten().for_each(|attempt| self.triage.handle_unanswered(attempt));
     }
 }

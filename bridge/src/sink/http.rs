@@ -14,7 +14,7 @@ use primer_dial::http::{Connection, read_body};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
-use super::{Refusal, Sink, Target, Verdict, Write};
+use super::{Sink, Target, Verdict, Write};
 use crate::{
     cloud::percent_encoded,
     definition::Body,
@@ -22,6 +22,7 @@ use crate::{
     handshake,
     limits::{RESPONSE_BYTES, RESPONSE_TIMEOUT, RETRY_AFTER_MAX},
     plan::Plan,
+    triage::{Attempt, Rejection, RejectionKind},
 };
 
 #[derive(Debug)]
@@ -32,6 +33,13 @@ struct Answer {
     text: String,
     /// Connection for the next request; `None` if the body has not ended.
     connection: Option<Connection>,
+}
+
+/// Reason why a request got no response.
+#[derive(Debug)]
+enum NoAnswer {
+    Closed(String),
+    TimedOut,
 }
 
 pub(super) struct Http {
@@ -47,20 +55,35 @@ impl Http {
         &mut self,
         target: &Target,
         request: impl Fn() -> Result<Request<Bytes>, String>,
-    ) -> Result<Answer, String> {
-        // A server closes an idle connection at any time.
-        if let Some(known) = self.connection.take().filter(|known| !known.is_closed()) {
-            match exchange(target.patience, known, request()?).await {
-                Err((_, false)) => {}
-                done => return done.map_err(|(why, _)| why),
-            }
+    ) -> Result<Verdict, String> {
+        let mut result = match self.connection.take().filter(|known| !known.is_closed()) {
+            Some(known) => exchange(target.patience, known, request()?).await,
+            None => Err(NoAnswer::Closed(String::new())),
+        };
+        // A server may close an idle connection at any time, so only a new one counts.
+        if matches!(result, Err(NoAnswer::Closed(_))) {
+            result = exchange(target.patience, connect(target).await?, request()?).await;
         }
-        exchange(target.patience, connect(target).await?, request()?).await.map_err(|(why, _)| why)
+        match result {
+            Ok(answer) => {
+                let verdict = answer.verdict();
+                self.connection = answer.connection;
+                Ok(verdict)
+            }
+            // The service may have crashed on one of the messages.
+            Err(NoAnswer::Closed(error)) => Ok(Verdict::Rejected(Rejection {
+                kind: RejectionKind::Vague,
+                reason: "hang_up".to_owned(),
+                summary: format!("the request failed: {error}"),
+                detail: String::new(),
+            })),
+            Err(NoAnswer::TimedOut) => Err("the remote has not answered a request in time (ack_timeout)".to_owned()),
+        }
     }
 }
 
 impl Sink for Http {
-    fn write(mut self: Box<Self>, target: Target, batch: &[Delivery]) -> Write {
+    fn write(mut self: Box<Self>, target: Target, batch: &[Attempt]) -> Write {
         let (body, content_type) = body(&target.plan, batch);
         let body = Bytes::from(body);
         let topic = batch.first().map(|first| percent_encoded(&target.plan.map_out(first.topic()).0, "/"));
@@ -69,9 +92,7 @@ impl Sink for Http {
             let password = handshake::password(&target.plan).await?;
             let request =
                 || request(&target.plan, target.endpoint(), &topic, password.as_deref(), &content_type, body.clone());
-            let answer = self.post(&target, request).await?;
-            let verdict = answer.verdict();
-            self.connection = answer.connection;
+            let verdict = self.post(&target, request).await?;
             Ok((self as Box<dyn Sink>, verdict))
         })
     }
@@ -83,19 +104,18 @@ impl Answer {
         if status.is_success() {
             return Verdict::Accepted { except: Vec::new() };
         }
-        let refusal = Refusal {
+        let rejection = Rejection {
+            kind: if status.is_client_error() { RejectionKind::Specific } else { RejectionKind::Vague },
             reason: format!("http_{}", status.as_u16()),
             summary: format!("the remote answers {status}"),
             detail: self.text.clone(),
         };
-        // A login or a proxy that fails says nothing about the messages.
-        let blames_messages = status.is_client_error() && !matches!(status.as_u16(), 401 | 407 | 408 | 429);
-        if blames_messages {
-            Verdict::Refused(refusal)
-        } else if status == StatusCode::INTERNAL_SERVER_ERROR && self.retry_after.is_zero() {
-            Verdict::Failed(refusal)
+        // These are about the address, the login or the load, and never about a message.
+        let is_unrelated = status.as_u16() < 400 || matches!(status.as_u16(), 401 | 407 | 408 | 429 | 503);
+        if is_unrelated || !self.retry_after.is_zero() {
+            Verdict::Postponed(rejection, self.retry_after)
         } else {
-            Verdict::Postponed(refusal, self.retry_after)
+            Verdict::Rejected(rejection)
         }
     }
 }
@@ -104,16 +124,11 @@ async fn connect(target: &Target) -> Result<Connection, String> {
     Connection::open((target.dialer)(target.endpoint().server.clone()).await?).await
 }
 
-/// Sends a request. The flag of an error is true after a time-out.
-async fn exchange(
-    patience: Duration,
-    mut connection: Connection,
-    request: Request<Bytes>,
-) -> Result<Answer, (String, bool)> {
+async fn exchange(patience: Duration, mut connection: Connection, request: Request<Bytes>) -> Result<Answer, NoAnswer> {
     let (head, body) = match timeout(patience, connection.send(request)).await {
         Ok(Ok(response)) => response.into_parts(),
-        Ok(Err(error)) => return Err((format!("the request has failed: {error}"), false)),
-        Err(_) => return Err(("the remote has not answered a request in time (ack_timeout)".to_owned(), true)),
+        Ok(Err(error)) => return Err(NoAnswer::Closed(error.to_string())),
+        Err(_) => return Err(NoAnswer::TimedOut),
     };
     let body = timeout(RESPONSE_TIMEOUT, read_body(body, RESPONSE_BYTES.0)).await.ok().and_then(Result::ok);
     let connection = body.is_some().then_some(connection);
@@ -169,7 +184,7 @@ fn request(
 }
 
 /// Returns the body and the content type for a batch.
-fn body(plan: &Plan, batch: &[Delivery]) -> (Vec<u8>, String) {
+fn body(plan: &Plan, batch: &[Attempt]) -> (Vec<u8>, String) {
     match (plan.definition.body, batch) {
         (Body::Payload, [one]) => {
             (one.payload().to_vec(), one.content_type().unwrap_or("application/octet-stream").to_owned())

@@ -17,16 +17,16 @@ use rskafka::{
         partition::{Compression, PartitionClient, UnknownTopicHandling},
     },
     record::Record,
-    topic::Topic,
 };
 use tokio::time::Instant;
 
-use super::{Refusal, Sink, Target, Verdict, Write, id::MessageUuid};
+use super::{Sink, Target, Verdict, Write, id::MessageUuid};
 use crate::{
     definition::Sasl,
     endpoint::{KAFKA_TOPIC_CHARS_MAX, Remote, is_kafka_char},
     handshake,
     limits::{METADATA_AGE, TOPICS_MAX},
+    triage::{Attempt, Rejection, RejectionKind},
 };
 
 pub(super) struct Kafka {
@@ -43,8 +43,8 @@ struct Part {
     records: Vec<Record>,
     /// Index of each record in the batch.
     indexes: Vec<usize>,
-    /// True if the operator has written the name out. Otherwise a device may have made it up.
-    is_named: bool,
+    /// True if one of the records was rejected before.
+    has_retry: bool,
 }
 
 impl Kafka {
@@ -80,42 +80,54 @@ impl Kafka {
             self.topics.clear();
             self.known_since = Instant::now();
         }
+        // Only a retry looks for a missing topic again. A new record would overtake the rejected ones if it found it.
+        let is_stale =
+            |topic: &String, part: &Part| self.topics.get(topic).is_none_or(|known| known.is_empty() && part.has_retry);
+        let stale = parts.iter().filter(|(topic, part)| is_stale(topic, part)).map(|(topic, _)| topic);
+        let look_up =
+            async |topic: &String| Ok::<_, Error>((topic.clone(), find_partitions(&self.client, topic).await?));
+        let found = try_join_all(stale.map(look_up)).await?;
+        self.topics.extend(found);
+
         let mut except = Vec::new();
-        for (topic, part) in &parts {
-            if !self.topics.contains_key(topic) {
-                self.topics.insert(topic.clone(), find_partitions(&self.client, topic).await?);
-            }
-            // The outbox waits for a topic that the operator has named. One that a device has made up must not block
-            // the others.
-            match (self.topics[topic].is_empty(), part.is_named) {
-                (true, true) => return Ok(Verdict::Postponed(unknown_topic(topic), Duration::ZERO)),
-                (true, false) => except.extend(part.indexes.iter().map(|index| (*index, unknown_topic(topic)))),
-                (false, _) => {}
-            }
-        }
         let mut requests = Vec::new();
-        for (topic, part) in parts.into_iter().filter(|(topic, _)| !self.topics[topic].is_empty()) {
+        for (topic, part) in parts {
             let partitions = &self.topics[&topic];
-            let mut shares = vec![Vec::new(); partitions.len()];
-            for record in part.records {
-                shares[partition_of(record.key.as_deref().unwrap_or_default(), partitions.len())].push(record);
+            if partitions.is_empty() {
+                except.extend(part.indexes.iter().map(|index| (*index, unknown_topic(&topic))));
+                continue;
             }
-            let each = partitions.iter().zip(shares);
-            requests.extend(each.map(|(partition, records)| partition.produce(records, Compression::NoCompression)));
+            let mut shares = vec![(Vec::new(), Vec::new()); partitions.len()];
+            for (index, record) in part.indexes.into_iter().zip(part.records) {
+                let (indexes, records) =
+                    &mut shares[partition_of(record.key.as_deref().unwrap_or_default(), partitions.len())];
+                indexes.push(index);
+                records.push(record);
+            }
+            requests.extend(partitions.iter().zip(shares).map(async |(partition, (indexes, records))| {
+                let result = partition.produce(records, Compression::NoCompression).await;
+                result.map_err(|error| (partition.topic().to_owned(), indexes, error))
+            }));
         }
         // All requests end before the next ones begin, so that none overtakes another.
-        let answers = join_all(requests).await;
-        answers.into_iter().find_map(Result::err).map_or(Ok(Verdict::Accepted { except }), verdict_of)
+        let results = join_all(requests).await;
+        for (topic, indexes, error) in results.into_iter().filter_map(Result::err) {
+            if !error_is(&error, &[ProtocolError::TopicAuthorizationFailed]) {
+                return verdict_of(error);
+            }
+            except.extend(indexes.into_iter().map(|index| (index, unknown_topic(&topic))));
+            self.topics.insert(topic, Vec::new());
+        }
+        Ok(Verdict::Accepted { except })
     }
 }
 
 impl Sink for Kafka {
-    fn write(mut self: Box<Self>, target: Target, batch: &[Delivery]) -> Write {
+    fn write(mut self: Box<Self>, target: Target, batch: &[Attempt]) -> Write {
         let mut parts = BTreeMap::<String, Part>::new();
         for (index, delivery) in batch.iter().enumerate() {
-            let (topic, is_named) = topic_of(&target, delivery);
-            let part = parts.entry(topic).or_default();
-            part.is_named |= is_named;
+            let part = parts.entry(topic_of(&target, delivery)).or_default();
+            part.has_retry |= delivery.last_rejection().is_some();
             part.indexes.push(index);
             part.records.push(record(&target, delivery));
         }
@@ -129,45 +141,40 @@ impl Sink for Kafka {
 
 /// Returns the partitions of a topic, in order; none if Kafka neither has nor creates the topic.
 async fn find_partitions(client: &Client, topic: &str) -> Result<Vec<PartitionClient>, Error> {
-    let partition = |index| client.partition_client(topic, index, UnknownTopicHandling::Retry);
-    // Asking for a topic by name creates it, if the cluster allows that.
-    let first = partition(0).await;
-    let is_ready = |one: &Topic| one.name == topic && !one.partitions.is_empty();
-    let Some(found) = client.list_topics().await?.into_iter().find(is_ready) else {
-        return match first {
-            Err(error) if is_unknown(&error) => Ok(Vec::new()),
-            // The topic may still be in the making.
-            other => Err(other.err().unwrap_or(Error::Timeout)),
-        };
-    };
-    first?;
-    try_join_all(found.partitions.into_iter().map(partition)).await
-}
-
-/// Returns true if Kafka says that it does not have a topic, or not for this user.
-fn is_unknown(error: &Error) -> bool {
     use ProtocolError::{InvalidTopicException, TopicAuthorizationFailed, UnknownTopicOrPartition};
-    let codes = [UnknownTopicOrPartition, InvalidTopicException, TopicAuthorizationFailed];
-    // After its retries, the client has the cause only as an error of any type.
-    codes.iter().any(|code| words(error).contains(&code.to_string()))
+    // Asking for a topic by name creates it, if the cluster allows that. Waiting for it here would hold up the other
+    // topics, so its records are rejected for now, and their retry finds the topic.
+    match client.partition_client(topic, 0, UnknownTopicHandling::Error).await {
+        Err(error) if error_is(&error, &[UnknownTopicOrPartition, InvalidTopicException, TopicAuthorizationFailed]) => {
+            return Ok(Vec::new());
+        }
+        other => drop(other?),
+    }
+    let found = client.list_topics().await?.into_iter().find(|known| known.name == topic);
+    // A broker also reports an unknown partition while it moves to another broker.
+    let partition = |index| client.partition_client(topic, index, UnknownTopicHandling::Retry);
+    try_join_all(found.into_iter().flat_map(|found| found.partitions).map(partition)).await
 }
 
-/// Returns the topic in Kafka, with true if it has no part of the message's own topic.
-fn topic_of(target: &Target, delivery: &Delivery) -> (String, bool) {
+fn error_is(error: &Error, codes: &[ProtocolError]) -> bool {
+    matches!(error, Error::ServerError { protocol_error, .. } if codes.contains(protocol_error))
+}
+
+/// Returns the Kafka topic of a message.
+fn topic_of(target: &Target, delivery: &Delivery) -> String {
     let mapping = target.plan.route_out(delivery.topic()).map(|route| &route.mapping);
     if let Remote::Kafka { topic: Some(topic) } = &target.endpoint().remote
         && mapping.is_none_or(|mapping| mapping.to.is_none())
     {
-        return (topic.clone(), true);
+        return topic.clone();
     }
     let mapped = target.plan.map_out(delivery.topic()).0;
-    let is_named = mapping.is_some_and(|mapping| *mapping.to.as_ref().unwrap_or(&mapping.topic) == *mapped);
     let legal = |c| match c {
         '/' => '.',
         c if is_kafka_char(c) => c,
         _ => '_',
     };
-    (mapped.chars().map(legal).take(KAFKA_TOPIC_CHARS_MAX).collect(), is_named)
+    mapped.chars().map(legal).take(KAFKA_TOPIC_CHARS_MAX).collect()
 }
 
 fn record(target: &Target, delivery: &Delivery) -> Record {
@@ -205,12 +212,13 @@ fn partition_of(key: &[u8], partitions: usize) -> usize {
     ((hash ^ hash >> 15) & 0x7FFF_FFFF) as usize % partitions
 }
 
-fn unknown_topic(topic: &str) -> Refusal {
-    let summary = format!("Kafka has no topic {topic:?} for this user: create it, or check the rights");
-    Refusal { reason: "unknown_topic".to_owned(), summary, detail: String::new() }
+fn unknown_topic(topic: &str) -> Rejection {
+    let summary = format!("Kafka has no topic {topic:?} for this user: create it, or check the permissions");
+    // Kafka may still be creating the topic.
+    Rejection { kind: RejectionKind::Vague, reason: "unknown_topic".to_owned(), summary, detail: String::new() }
 }
 
-/// Returns a refusal if a record has caused the error, and otherwise the error.
+/// Returns a rejection if a record has caused the error, and otherwise the error.
 fn verdict_of(error: Error) -> Result<Verdict, Error> {
     let Error::ServerError { protocol_error, error_message, .. } = &error else { return Err(error) };
     let reason = match protocol_error {
@@ -218,8 +226,9 @@ fn verdict_of(error: Error) -> Result<Verdict, Error> {
         ProtocolError::InvalidRecord | ProtocolError::InvalidTimestamp => "invalid_record",
         _ => return Err(error),
     };
-    let summary = format!("Kafka refuses the record ({protocol_error})");
-    Ok(Verdict::Refused(Refusal {
+    let summary = format!("Kafka rejected a record ({protocol_error})");
+    Ok(Verdict::Rejected(Rejection {
+        kind: RejectionKind::Specific,
         reason: reason.to_owned(),
         summary,
         detail: error_message.clone().unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! Remotes that take messages in batches: HTTP services, PostgreSQL and Kafka.
 //!
 //! A [`Sink`] knows how to write one batch. The [`Batcher`] does the rest for all sinks: it takes the messages from the
-//! outbox, finds those that the remote refuses, and settles them.
+//! outbox, isolates those that the remote rejects, and settles them.
 
 mod batcher;
 mod http;
@@ -18,19 +18,18 @@ mod unverified_tls;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
-use primer::Delivery;
-
 pub(crate) use self::batcher::{Batcher, RemoteHistory};
 use crate::{
     bridge::Dialer,
     endpoint::{Endpoint, Remote},
     plan::Plan,
+    triage::{Attempt, Rejection},
 };
 
 /// Open connection to a remote.
 pub(crate) trait Sink: Send {
     /// Encodes a batch, and returns the write. The write owns the sink, and so outlives a cancelled wait for it.
-    fn write(self: Box<Self>, target: Target, batch: &[Delivery]) -> Write;
+    fn write(self: Box<Self>, target: Target, batch: &[Attempt]) -> Write;
 }
 
 /// The sink and the remote's answer, or the reason why there is no answer.
@@ -52,30 +51,12 @@ impl Write {
 /// Answer of a remote to a batch.
 #[derive(Debug)]
 enum Verdict {
-    /// The remote has the messages, except for those at these indexes, which it will never take.
-    Accepted { except: Vec<(usize, Refusal)> },
-    /// The remote will never take at least one of the messages, and does not say which.
-    Refused(Refusal),
-    /// The remote has failed, which may or may not be due to one of the messages.
-    Failed(Refusal),
-    /// The remote takes nothing now, and asks for at least this pause.
-    Postponed(Refusal, Duration),
-}
-
-#[derive(Debug, Clone)]
-struct Refusal {
-    /// Name for the counters.
-    reason: String,
-    /// Sentence for the status.
-    summary: String,
-    /// The remote's own words. They may repeat payloads, which not everybody who sees the status may read.
-    detail: String,
-}
-
-impl std::fmt::Display for Refusal {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if self.detail.is_empty() { f.write_str(&self.summary) } else { write!(f, "{}: {}", self.summary, self.detail) }
-    }
+    /// The remote has the messages, except for those at these indexes.
+    Accepted { except: Vec<(usize, Rejection)> },
+    /// The remote has rejected the batch, without saying whether one of the messages is the cause.
+    Rejected(Rejection),
+    /// The remote accepts nothing right now, and asks for at least this pause. No message is blamed.
+    Postponed(Rejection, Duration),
 }
 
 /// One address of a bridge, with all that a sink needs to reach it.

@@ -11,7 +11,6 @@ use std::{collections::BTreeMap, error::Error as _, pin::pin, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{SinkExt, future::join_all};
-use primer::Delivery;
 use primer_dial::{Link, Server, Tls};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -25,7 +24,7 @@ use tokio_postgres::{
 };
 
 use super::{
-    Refusal, Sink, Target, Verdict, Write,
+    Sink, Target, Verdict, Write,
     rows::{self, Kind, Row},
     unverified_tls::Unverified,
 };
@@ -33,6 +32,7 @@ use crate::{
     columns::{Source, Table, quoted},
     endpoint::{Database, Remote},
     handshake,
+    triage::{Attempt, Rejection, RejectionKind},
 };
 
 /// The message SSLRequest (PostgreSQL manual, "Message Formats").
@@ -160,7 +160,7 @@ impl Postgres {
     }
 
     /// Stores all rows that the database takes. Returns the refusals of the others.
-    async fn store(&self, table: &Table, rows: &Rows) -> Result<Vec<(usize, Refusal)>, Error> {
+    async fn store(&self, table: &Table, rows: &Rows) -> Result<Vec<(usize, Rejection)>, Error> {
         match self.in_transaction(self.store_together(table, rows)).await {
             Ok(()) => Ok(Vec::new()),
             Err(error) if error.as_db_error().is_none_or(is_of_server) => Err(error),
@@ -191,7 +191,7 @@ impl Postgres {
     }
 
     /// Inserts the rows one by one. Returns the refusals, or an error that is not the fault of a row.
-    async fn store_each(&self, rows: &Rows) -> Result<Vec<(usize, Refusal)>, Error> {
+    async fn store_each(&self, rows: &Rows) -> Result<Vec<(usize, Rejection)>, Error> {
         // Each statement first undoes the one before it, if that has failed. So none has to wait for an answer.
         let insert = |(_, row): &(usize, Row)| {
             let insert = self.insert(&format!("VALUES {}", rows::literals(row)));
@@ -200,15 +200,11 @@ impl Postgres {
         };
         self.client.batch_execute("SAVEPOINT one_row").await?;
         let mut refusals = Vec::new();
-        let mut has_stored_any = false;
         for some in rows.chunks(PIPELINED_ROWS) {
             let results = join_all(some.iter().map(insert)).await;
-            has_stored_any |= results.iter().any(Result::is_ok);
             for ((index, _), result) in some.iter().zip(results) {
                 let Err(error) = result else { continue };
-                // An error of an unknown kind is that of a row if the table takes other rows.
-                let is_refusal = |said: &&DbError| !is_of_server(said) && (has_stored_any || is_of_row(said));
-                let Some(said) = error.as_db_error().filter(is_refusal) else { return Err(error) };
+                let Some(said) = error.as_db_error().filter(|said| !is_of_server(said)) else { return Err(error) };
                 refusals.push((*index, refusal_of_row(said)));
             }
         }
@@ -234,7 +230,7 @@ impl Postgres {
 }
 
 impl Sink for Postgres {
-    fn write(mut self: Box<Self>, target: Target, batch: &[Delivery]) -> Write {
+    fn write(mut self: Box<Self>, target: Target, batch: &[Attempt]) -> Write {
         let mut rows = Vec::with_capacity(batch.len());
         let mut unfit = Vec::new();
         for (index, delivery) in batch.iter().enumerate() {
@@ -357,7 +353,7 @@ fn is_of_routine(error: &DbError) -> bool {
     error.routine().is_some_and(|routine| ROUTINES_OF_ROWS.contains(&routine))
 }
 
-/// Returns true if an error of a single INSERT is certainly due to its row.
+/// Returns true if an error of a single INSERT is about the values of its row.
 fn is_of_row(error: &DbError) -> bool {
     // The statement is sound without its values, so it points at one that its type cannot read. A type may choose any
     // SQLSTATE for that, as `ltree` does.
@@ -365,17 +361,19 @@ fn is_of_row(error: &DbError) -> bool {
     points_at_value || is_of_routine(error) || is_in(&CLASSES_OF_ROWS, error)
 }
 
-fn refusal_of_row(error: &DbError) -> Refusal {
+fn refusal_of_row(error: &DbError) -> Rejection {
     let code = error.code().code();
     let detail = [Some(error.message()), error.detail()].into_iter().flatten().collect::<Vec<_>>().join("; ");
-    Refusal { reason: format!("sql_{code}"), summary: format!("the database refuses the row ({code})"), detail }
+    let kind = if is_of_row(error) { RejectionKind::Specific } else { RejectionKind::Vague };
+    Rejection { kind, reason: format!("sql_{code}"), summary: format!("the database rejected a row ({code})"), detail }
 }
 
 fn postponement(error: &DbError) -> Verdict {
     let code = error.code().code();
     let summary = format!("the database answers: {} ({code})", error.message());
     let detail = error.detail().unwrap_or_default().to_owned();
-    Verdict::Postponed(Refusal { reason: format!("sql_{code}"), summary, detail }, Duration::ZERO)
+    let rejection = Rejection { kind: RejectionKind::Vague, reason: format!("sql_{code}"), summary, detail };
+    Verdict::Postponed(rejection, Duration::ZERO)
 }
 
 fn words(error: &Error) -> String {

@@ -6,8 +6,12 @@ use jiff::Timestamp;
 use primer::Delivery;
 use primer_payload::{Decimal, Tree, read_json, to_strict_json, trim};
 
-use super::{Refusal, id::MessageUuid};
-use crate::{columns::Source, plan::Plan};
+use super::id::MessageUuid;
+use crate::{
+    columns::Source,
+    plan::Plan,
+    triage::{Rejection, RejectionKind},
+};
 
 /// Memory that the values of one payload may take.
 const TREE_BYTES_MAX: usize = 16 << 20;
@@ -138,7 +142,7 @@ impl std::fmt::Display for Json {
 ///
 /// # Errors
 /// A column cannot get its value from this message.
-pub(super) fn row(plan: &Plan, kinds: &[Kind], delivery: &Delivery) -> Result<Row, Refusal> {
+pub(super) fn row(plan: &Plan, kinds: &[Kind], delivery: &Delivery) -> Result<Row, Rejection> {
     let columns = &plan.table.columns;
     let payload = delivery.payload();
     let has_fields = columns.iter().any(|column| matches!(column.source, Source::Field(_)));
@@ -184,8 +188,13 @@ pub(super) fn row(plan: &Plan, kinds: &[Kind], delivery: &Delivery) -> Result<Ro
     Ok(row)
 }
 
-fn refusal(reason: &str, summary: &str, detail: impl std::fmt::Display) -> Refusal {
-    Refusal { reason: reason.to_owned(), summary: summary.to_owned(), detail: detail.to_string() }
+fn refusal(reason: &str, summary: &str, detail: impl std::fmt::Display) -> Rejection {
+    Rejection {
+        kind: RejectionKind::Invalid,
+        reason: reason.to_owned(),
+        summary: summary.to_owned(),
+        detail: detail.to_string(),
+    }
 }
 
 /// Returns true for a date such as `01.07.2026`, which the database would read in the order of its own country.

@@ -8,6 +8,7 @@ mod network;
 mod outages;
 mod peer;
 mod refusals;
+mod rejections;
 mod remote;
 mod retained;
 mod strangers;

@@ -35,6 +35,7 @@ fn messages_that_the_remote_never_takes_become_dead_letters_and_the_rest_goes_on
         edge.publish("a/1", 75..100, 1).await;
         edge.await_drained(60).await;
         assert!(repetitions(&remote.numbers("a/1"), 100) <= 30);
+        within(10, "the next connection", async || !edge.status().await.problems.is_empty()).await;
         let status = edge.status().await;
         let reasons = ["hang_up", "not_authorized", "too_large"].map(|reason| (reason.to_owned(), 1));
         assert_eq!((status.counters.refused, status.lanes[0].dead_letters), (BTreeMap::from(reasons), 3));
@@ -71,9 +72,8 @@ fn a_remote_that_hangs_up_on_every_message_for_an_hour_loses_none() {
         sleep(3_600 * SECOND).await;
         remote.react(|_| Reaction::Accept);
         edge.await_drained(100).await;
-        let dead = edge.status().await.lanes[0].dead_letters;
-        assert_eq!(remote.numbers("a/1").len() + dead, 100);
-        assert!(dead < 50 && network.dials("far") < 200, "{dead} dead letters, {} dials", network.dials("far"));
+        assert_eq!((remote.numbers("a/1").len(), edge.status().await.lanes[0].dead_letters), (100, 0));
+        assert!(network.dials("far") < 200, "{} dials", network.dials("far"));
     });
 }
 

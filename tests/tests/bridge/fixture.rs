@@ -56,6 +56,13 @@ impl Edge {
         eventually(words, || self.status()["error"].as_str().is_some_and(|error| error.contains(words)));
     }
 
+    /// Waits for a problem that leaves the connection open.
+    #[track_caller]
+    pub(crate) fn await_problem(&self, words: &str) {
+        let has_words = |problem: &Value| problem.as_str().is_some_and(|problem| problem.contains(words));
+        eventually(words, || self.status()["problems"].as_array().into_iter().flatten().any(has_words));
+    }
+
     pub(crate) fn addr(&self) -> SocketAddr {
         self.broker.addr()
     }

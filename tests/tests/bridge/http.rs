@@ -14,7 +14,7 @@ use primer_harness::{
 };
 use serde_json::{Value, json};
 
-use crate::bridge::fixture::{Edge, publish_numbers};
+use crate::bridge::fixture::{Edge, number_of, publish_numbers};
 
 /// Request that waits for its answer.
 struct Post {
@@ -68,6 +68,21 @@ fn next(posts: &Receiver<Post>) -> Post {
     posts.recv_timeout(TIMEOUT).expect("a request")
 }
 
+/// Answers `status` to each request with the line 7, and accepts all others, until the outbox is empty. Returns the
+/// accepted numbers.
+fn reject_seven(edge: &Edge, posts: &Receiver<Post>, status: &str) -> Vec<u32> {
+    let mut accepted = Vec::new();
+    eventually("the outbox is empty", || {
+        while let Ok(post) = posts.recv_timeout(SILENCE) {
+            let is_bad = post.lines().contains(&"7");
+            accepted.extend(post.lines().into_iter().filter(|_| !is_bad).map(|line| number_of(line.as_bytes())));
+            post.answer(if is_bad { status } else { "200 OK" });
+        }
+        edge.status()["backlog"] == 0
+    });
+    accepted
+}
+
 #[test]
 fn a_batch_comes_again_until_it_is_accepted_also_after_kill_9() {
     let (mut edge, posts) = start("body = \"lines\"\nbatch = 3\nheaders = { Authorization = \"Token 4711\" }");
@@ -96,17 +111,9 @@ fn a_batch_comes_again_until_it_is_accepted_also_after_kill_9() {
 #[test]
 fn only_the_bad_line_of_a_batch_becomes_a_dead_letter() {
     let (edge, posts) = start("body = \"lines\"");
-    let mut taken = Vec::new();
     publish_numbers(edge.addr(), "a/1", 0..20, 1);
     against(&edge.broker, "bridge resume up").text();
-    while taken.len() < 19 {
-        let post = next(&posts);
-        let is_bad = post.lines().contains(&"7");
-        taken.extend(post.lines().into_iter().filter(|_| !is_bad).map(|line| line.parse::<u32>().expect("a number")));
-        post.answer(if is_bad { "400 Bad Request" } else { "200 OK" });
-    }
-    assert!(taken.into_iter().eq((0..20).filter(|number| *number != 7)));
-    edge.await_status("backlog", 0);
+    assert_eq!(reject_seven(&edge, &posts, "400 Bad Request"), Vec::from_iter((0..20).filter(|number| *number != 7)));
     assert_eq!(edge.status()["counters"]["refused"], json!({"http_400": 1}));
     against(&edge.broker, "bridge retry up --dead-letters").text();
     assert_eq!(next(&posts).lines(), ["7"]);
@@ -147,16 +154,9 @@ fn a_line_on_which_the_service_crashes_holds_up_no_other_and_an_outage_costs_non
     let (edge, posts) = start("body = \"lines\"");
     publish_numbers(edge.addr(), "a/1", 0..20, 1);
     against(&edge.broker, "bridge resume up").text();
-    (0..60).for_each(|_| next(&posts).answer("500 Internal Server Error"));
-    let mut taken = BTreeSet::new();
-    for _ in 0..200 {
-        let Ok(post) = posts.recv_timeout(10 * SILENCE) else { break };
-        let is_bad = post.lines().contains(&"7");
-        taken.extend(post.lines().into_iter().filter(|_| !is_bad).map(|line| line.parse::<u32>().expect("a number")));
-        post.answer(if is_bad { "500 Internal Server Error" } else { "200 OK" });
-    }
-    assert!(taken.iter().copied().eq((0..20).filter(|number| *number != 7)), "{taken:?}");
-    edge.await_status("backlog", 0);
+    (0..30).for_each(|_| next(&posts).answer("500 Internal Server Error"));
+    let accepted = BTreeSet::from_iter(reject_seven(&edge, &posts, "500 Internal Server Error"));
+    assert!(accepted.iter().copied().eq((0..20).filter(|number| *number != 7)), "{accepted:?}");
     assert_eq!(edge.status()["lanes"][0]["dead_letters"], 1);
 }
 

@@ -1,5 +1,5 @@
 """Stand-in for Kafka: the mock cluster of librdkafka, with the topics `readings` and `reference` of 6 partitions.
-It creates any other topic, except `alarms.unknown`.
+It creates any other topic, except `alarms.unknown` and `alarms.unknown0` to `alarms.unknown5`.
 
 kafka.py                     three brokers; takes the lines "leaders BROKER", "down BROKER" and "up BROKER"
 kafka.py CERTIFICATE KEY     one broker, and a front with TLS and SASL, which the mock lacks
@@ -118,7 +118,8 @@ def main():
     cluster = ctypes.c_void_p(library.rd_kafka_mock_cluster_new(handle, brokers))
     for topic in (b"readings", b"reference"):
         library.rd_kafka_mock_topic_create(cluster, topic, PARTITIONS, brokers)
-    library.rd_kafka_mock_topic_set_error(cluster, b"alarms.unknown", UNKNOWN_TOPIC)
+    for suffix in ("", *range(6)):
+        library.rd_kafka_mock_topic_set_error(cluster, f"alarms.unknown{suffix}".encode(), UNKNOWN_TOPIC)
     addresses = library.rd_kafka_mock_cluster_bootstraps(cluster).decode()
     print(addresses, flush=True)
     if sys.argv[1:]:

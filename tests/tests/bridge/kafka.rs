@@ -170,17 +170,28 @@ fn the_bridge_logs_in_over_tls_with_each_mechanism() {
     assert_eq!(numbers, [0, 1, 2]);
 }
 
+/// Regression: each unknown topic was waited for, so six of them delayed all later messages by 20 s.
 #[test]
 #[ignore = "needs kcat and Python"]
-fn a_topic_that_a_device_has_made_up_blocks_nothing_and_one_of_the_operator_is_waited_for() {
+fn unknown_topics_do_not_delay_other_messages() {
     let kafka = Kafka::start(&[]);
-    let out = r#"out = [{ topic = "a/+", to = "alarms/+" }, { topic = "b", to = "alarms.unknown" }]"#;
-    let edge = kafka.edge(&format!("ack_timeout = \"4s\"\n{out}"));
-    for topic in ["a/unknown", "a/hall", "b"] {
-        publish_numbers(edge.addr(), topic, 0..1, 1);
-        edge.await_status("backlog", usize::from(topic == "b"));
+    // Waiting for a topic would take a part of this timeout, which is far longer than the test waits.
+    let edge = kafka.edge("ack_timeout = \"10m\"\nout = [{ topic = \"a/+\", to = \"alarms/+\" }]");
+    for number in 0..6 {
+        publish_numbers(edge.addr(), &format!("a/unknown{number}"), 0..1, 1);
     }
-    edge.await_error("Kafka has no topic \"alarms.unknown\"");
-    assert_eq!(edge.status()["lanes"][0]["dead_letters"], 1);
-    assert_eq!(kafka.records("alarms.hall").len(), 1);
+    publish_numbers(edge.addr(), "a/hall", 0..10, 1);
+    edge.await_status("backlog", 0);
+    assert_eq!(edge.status()["lanes"][0]["dead_letters"], 6);
+    assert_eq!(kafka.records("alarms.hall").len(), 10);
+}
+
+#[test]
+#[ignore = "needs kcat and Python"]
+fn messages_wait_while_their_only_topic_is_missing() {
+    let kafka = Kafka::start(&[]);
+    let edge = kafka.edge("out = [{ topic = \"b\", to = \"alarms.unknown\" }]");
+    publish_numbers(edge.addr(), "b", 0..5, 1);
+    edge.await_problem("Kafka has no topic \"alarms.unknown\"");
+    assert_eq!((&edge.status()["backlog"], &edge.status()["lanes"][0]["dead_letters"]), (&5.into(), &0.into()));
 }

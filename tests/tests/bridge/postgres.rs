@@ -83,11 +83,11 @@ fn columns_come_from_levels_and_fields_and_a_refused_row_is_a_dead_letter_alone(
         "2023-11-14 22:13:20.5+00|hall|21.5|C\n2023-11-14 22:13:21+00|cellar||"
     );
     let mut dead = reader(edge.addr(), "$queue/$dead/bridge/up");
+    let letters = format!("{:?}", [(); 4].map(|()| dead.recv()));
     for words in
         ["violates check constraint", "invalid input syntax for type double precision", "is no JSON", "day and month"]
     {
-        let letter = format!("{:?}", dead.recv());
-        assert!(letter.contains(words), "{letter}");
+        assert!(letters.contains(words), "{letters}");
     }
 }
 
@@ -144,10 +144,27 @@ fn a_user_with_few_rights_writes_past_a_policy_and_a_trigger_that_each_refuse_a_
          CREATE TRIGGER judge BEFORE INSERT ON messages FOR EACH ROW EXECUTE FUNCTION judge()",
     );
     let edge = edge(&database.address(), "username = \"gateway\"\npassword = \"few\"");
-    publish_numbers(edge.addr(), "a/1", 0..13, 1);
+    publish_numbers(edge.addr(), "a/1", 10..13, 1);
+    publish_numbers(edge.addr(), "a/1", 0..10, 1);
     edge.await_status("backlog", 0);
     database.expect_each_once(10);
     assert_eq!(edge.status()["lanes"][0]["dead_letters"], 3);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn constraint_that_rejects_every_row_creates_no_dead_letters() {
+    let database = Database::start();
+    database.query(
+        "CREATE TABLE messages (id uuid UNIQUE, time timestamptz, topic text, payload text, payload_bytes bytea,
+         CONSTRAINT mistake CHECK (topic = ''))",
+    );
+    let edge = edge(&database.address(), "");
+    publish_numbers(edge.addr(), "a/1", 0..500, 1);
+    edge.await_problem("No later message has been accepted");
+    database.query("ALTER TABLE messages DROP CONSTRAINT mistake");
+    edge.await_status("backlog", 0);
+    database.expect_each_once(500);
 }
 
 #[test]
@@ -193,7 +210,7 @@ fn an_upsert_keeps_the_latest_state_of_each_device() {
     let edge = edge(&database.address(), &format!("{columns}\nupsert_key = [\"device\"]"));
     let mut sensor = Client::v5(edge.addr(), "sensor");
     // Each round is one batch. The second has a bad row, and so is inserted row by row.
-    for (values, expected) in [(["1", "2", "3", "4"], "fan|4\npump|3"), (["5", "6", "7", "bad"], "fan|6\npump|7")] {
+    for (values, expected) in [(["1", "2", "3", "4"], "fan|4\npump|3"), (["5", "6", "bad", "7"], "fan|7\npump|5")] {
         against(&edge.broker, "bridge pause up").printed(0, &[]);
         for (topic, value) in ["a/pump", "a/fan"].iter().cycle().zip(values) {
             sensor.publish(topic, value, 1);

@@ -31,7 +31,7 @@ pub use crate::{
         QUEUE_PROPERTIES,
         delayed::delayed_note,
         ingress::{Admission, Arriving, Ingress, Product, Undo},
-        item::Sent,
+        item::{Sent, cost as queued_bytes},
     },
     node::{
         backend::Backend, publish::Frontend, queue::backend::QueueBackend, restore::FoundQueues,

@@ -259,8 +259,9 @@ impl Item {
     }
 }
 
-/// Returns the charge for a message of `len` bytes.
-pub(crate) const fn cost(len: usize) -> usize {
+/// Returns the bytes that a message of `len` bytes counts for in a queue's limits.
+#[must_use]
+pub const fn cost(len: usize) -> usize {
     len + ITEM_BYTES
 }
 

@@ -1,0 +1,497 @@
+//! Decides whether a rejected message is at fault, or the remote is. Links and sinks share this rule.
+//!
+//! The error alone doesn't say: a cloud with a broken policy answers "not authorized" to every message. So a rejected
+//! message is held as a *suspect* while later messages are sent, and the suspects are retried in *rounds*.
+//!
+//! - A suspect is *accused* once the remote has accepted more later messages than it is now rejecting in a row. Only a
+//!   rejection of an accused suspect counts as a strike, and enough strikes make it a dead letter.
+//! - When the remote accepts a suspect, its rejections have proved unreliable, and all strikes are cleared.
+//! - While the remote accepts nothing, the pause between rounds grows. Each round then retries only a sample of the
+//!   suspects, and tries a limited number of new messages, in case the suspects are all bad.
+//!
+//! See docs/design/bridges.md#rejected-messages.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt,
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::Context,
+    time::Duration,
+};
+
+use primer::Delivery;
+use tokio::time::Instant;
+
+use crate::{
+    bridge::Bridge,
+    limits::{PROBES_MIN, REFUSAL_PAUSE, SPECIFIC_STRIKES_MAX, SUSPECT_BYTES_MAX, SUSPECTS_MAX, VAGUE_STRIKES_MAX},
+    outbox::LaneConsumers,
+};
+
+/// Key of the problem that is shown while the remote rejects all messages.
+const REJECTING: &str = "rejecting";
+
+/// Capacity for suspects, in the unit of [`Suspect::weight`].
+const CAPACITY: u64 = 1 << 40;
+
+/// Negative answer of a remote to a message.
+#[derive(Debug, Clone)]
+pub(crate) struct Rejection {
+    pub(crate) kind: RejectionKind,
+    /// Label for the counters.
+    pub(crate) reason: String,
+    /// Description for the status.
+    pub(crate) summary: String,
+    /// The remote's own text. It may quote a payload, which not everyone who sees the status may read.
+    pub(crate) detail: String,
+}
+
+/// How strongly a rejection points at the message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RejectionKind {
+    /// The message could not even be encoded for the remote, so it is certainly at fault.
+    #[cfg(feature = "postgres")]
+    Invalid,
+    /// The error is about the message, such as MQTT's 0x87 or HTTP's 400.
+    Specific,
+    /// The remote closed the connection repeatedly when it got only this message.
+    HangUp,
+    /// The error may have any cause, such as MQTT's 0x80 or HTTP's 500.
+    Vague,
+}
+
+impl RejectionKind {
+    /// Returns the number of strikes that make a message a dead letter.
+    const fn strikes_max(self) -> u8 {
+        match self {
+            #[cfg(feature = "postgres")]
+            Self::Invalid => 0,
+            Self::Specific | Self::HangUp => SPECIFIC_STRIKES_MAX,
+            Self::Vague => VAGUE_STRIKES_MAX,
+        }
+    }
+}
+
+impl fmt::Display for Rejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.detail.is_empty() { f.write_str(&self.summary) } else { write!(f, "{}: {}", self.summary, self.detail) }
+    }
+}
+
+/// Message on its way to the remote. It must be returned to the [`Triage`] that handed it out.
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    delivery: Delivery,
+    origin: Origin,
+    /// True if the remote has accepted a later message since it rejected this one.
+    pub(crate) is_overtaken: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Lane,
+    /// The lane for QoS 0, whose messages get no answer.
+    LiveLane,
+    /// The suspect with this number, and its last rejection.
+    Suspect(u64, RejectionKind),
+}
+
+impl Attempt {
+    pub(crate) fn is_live(&self) -> bool {
+        self.origin == Origin::LiveLane
+    }
+
+    /// Returns the kind of the last rejection, or `None` for a first attempt.
+    pub(crate) const fn last_rejection(&self) -> Option<RejectionKind> {
+        if let Origin::Suspect(_, kind) = self.origin { Some(kind) } else { None }
+    }
+}
+
+impl Deref for Attempt {
+    type Target = Delivery;
+
+    fn deref(&self) -> &Delivery {
+        &self.delivery
+    }
+}
+
+/// Rejected messages of one connection, and the schedule for retrying them. Outlives reconnects.
+#[derive(Debug)]
+pub(crate) struct Triage {
+    bridge: Arc<Bridge>,
+    /// Suspects by number, in the order of their first rejections.
+    suspects: BTreeMap<u64, Suspect>,
+    next_number: u64,
+    /// Sum of the suspects' weights.
+    weight: u64,
+    /// Number of suspects that the remote has accepted. Strikes from before the last one are void.
+    acquittals: u64,
+    round: Round,
+    /// Number of new messages that may still be sent before the remote accepts one or the next round begins.
+    /// `None` while the remote accepts messages.
+    probes_left: Option<usize>,
+    /// Number of the suspect at which the next sample continues.
+    sample_from: u64,
+    /// Time at which the remote was last known to be rejecting.
+    rejected_at: Instant,
+    /// Summary of the last rejection.
+    last_error: String,
+}
+
+#[derive(Debug)]
+struct Suspect {
+    /// The message, or `None` while it is being retried.
+    delivery: Option<Delivery>,
+    kind: RejectionKind,
+    /// Part of [`CAPACITY`] that the message takes.
+    weight: u64,
+    /// Value of [`Bridge::accepted`] at the first rejection.
+    accepted_before: u64,
+    /// Number of later suspects that the remote has accepted.
+    later_acquittals: u64,
+    is_accused: bool,
+    strikes: u8,
+    /// Value of [`Triage::acquittals`] for which `strikes` is valid.
+    strikes_since: u64,
+}
+
+#[derive(Debug)]
+struct Round {
+    /// True if the round retries all suspects, and false if it retries a sample, one at a time.
+    is_full: bool,
+    /// Numbers of the suspects that are still to be retried.
+    due: VecDeque<u64>,
+    in_flight: usize,
+    /// Number of rejections since the last acquittal, or `None` if the round has had no acquittal.
+    rejections_since_acquittal: Option<usize>,
+    /// Pause after the round.
+    pause: Duration,
+    next_at: Instant,
+}
+
+impl Round {
+    fn new(now: Instant, is_full: bool, due: VecDeque<u64>, pause: Duration) -> Self {
+        Self { is_full, due, in_flight: 0, rejections_since_acquittal: None, pause, next_at: now + pause }
+    }
+
+    fn empty(now: Instant) -> Self {
+        Self::new(now, false, VecDeque::new(), REFUSAL_PAUSE.first)
+    }
+
+    fn is_over(&self) -> bool {
+        self.due.is_empty() && self.in_flight == 0
+    }
+}
+
+impl Suspect {
+    /// Returns the number of later messages that the remote has accepted.
+    fn overtaken_by(&self, accepted: &AtomicU64) -> u64 {
+        accepted.load(Ordering::Relaxed) - self.accepted_before + self.later_acquittals
+    }
+}
+
+impl Triage {
+    pub(crate) fn new(bridge: &Arc<Bridge>) -> Self {
+        Self {
+            bridge: Arc::clone(bridge),
+            suspects: BTreeMap::new(),
+            next_number: 0,
+            weight: 0,
+            acquittals: 0,
+            round: Round::empty(Instant::now()),
+            probes_left: None,
+            sample_from: 0,
+            rejected_at: Instant::now(),
+            last_error: String::new(),
+        }
+    }
+
+    /// Returns all suspects to the outbox, and ends the backoff. Close the lanes first, so that the order is kept.
+    pub(crate) fn reset(&mut self) {
+        let previous = std::mem::replace(self, Self::new(&self.bridge));
+        // Attempts that are still in flight must not match a later suspect.
+        self.next_number = previous.next_number;
+    }
+
+    /// Gives new messages a turn before the next round. Otherwise, a remote that hangs up on each retry would never be
+    /// offered another message.
+    pub(crate) fn handle_connect(&mut self, now: Instant) {
+        self.round.next_at = self.round.next_at.max(now + REFUSAL_PAUSE.first);
+        self.rejected_at = now;
+    }
+
+    /// Returns the next message to send: a suspect that is due, or else a message from the lanes. If there is none,
+    /// call again after an answer, at the [`deadline`](Self::deadline), or when `cx` is woken.
+    pub(crate) fn next(
+        &mut self,
+        cx: &Context<'_>,
+        now: Instant,
+        lanes: &mut LaneConsumers,
+        is_busy: impl Fn(&str) -> bool,
+    ) -> Option<Attempt> {
+        if self.deadline().is_some_and(|deadline| now >= deadline) {
+            self.begin_round(now, false);
+        }
+        // If the remote has recovered, nothing may overtake the suspects that the sample skips.
+        if !self.round.is_full && self.round.in_flight > 0 {
+            return None;
+        }
+        if let Some(retry) = self.next_retry() {
+            return Some(retry);
+        }
+        if self.probes_left == Some(0) {
+            lanes.close(); // prefetched messages could not be trimmed or purged during the pause
+            return None;
+        }
+        let (delivery, is_live) = lanes.next(cx, now, is_busy)?;
+        if !is_live && self.is_backing_off() && now >= self.rejected_at + REFUSAL_PAUSE.first {
+            // The remote may have recovered during the pause. Asking about the oldest suspect first keeps the order.
+            lanes.put_back(delivery);
+            self.round.due.extend(self.suspects.keys().next());
+            return self.next_retry();
+        }
+        self.probes_left = self.probes_left.map(|left| left - usize::from(!is_live));
+        Some(Attempt { delivery, origin: if is_live { Origin::LiveLane } else { Origin::Lane }, is_overtaken: false })
+    }
+
+    fn next_retry(&mut self) -> Option<Attempt> {
+        while let Some(number) = self.round.due.pop_front() {
+            let Some(suspect) = self.suspects.get_mut(&number) else { continue };
+            let Some(delivery) = suspect.delivery.take() else { continue };
+            self.round.in_flight += 1;
+            let is_overtaken = suspect.overtaken_by(&self.bridge.accepted) > 0;
+            return Some(Attempt { delivery, origin: Origin::Suspect(number, suspect.kind), is_overtaken });
+        }
+        None
+    }
+
+    /// Returns the time of the next round, unless a round is running or there are no suspects.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        (!self.suspects.is_empty() && self.round.is_over()).then_some(self.round.next_at)
+    }
+
+    pub(crate) fn has_suspects(&self) -> bool {
+        !self.suspects.is_empty()
+    }
+
+    /// Returns true if the remote has accepted nothing for a whole round.
+    pub(crate) fn is_backing_off(&self) -> bool {
+        self.round.pause > REFUSAL_PAUSE.first
+    }
+
+    /// Takes back a message that was not sent. It is the next one again.
+    pub(crate) fn put_back(&mut self, lanes: &mut LaneConsumers, attempt: Attempt) {
+        if let Some(delivery) = self.restore(attempt, true) {
+            lanes.put_back(delivery);
+        }
+    }
+
+    /// Takes back a message that was unanswered when its connection ended.
+    pub(crate) fn handle_unanswered(&mut self, attempt: Attempt) {
+        // The lease of an outbox never ends, so the release cannot fail.
+        let _ = self.restore(attempt, false).map(Delivery::release);
+    }
+
+    /// Hands over a message whose outcome says nothing about the remote, such as one that has expired.
+    pub(crate) fn withdraw(&mut self, attempt: Attempt) -> Delivery {
+        self.remove(attempt.origin);
+        attempt.delivery
+    }
+
+    /// Records that the remote has accepted a message, and returns the message for its acknowledgement.
+    pub(crate) fn handle_acceptance(&mut self, now: Instant, attempt: Attempt) -> Delivery {
+        if let Origin::Suspect(number, _) = attempt.origin {
+            self.suspects.range_mut(..number).for_each(|(_, earlier)| earlier.later_acquittals += 1);
+            self.acquittals += 1;
+            self.round.rejections_since_acquittal = Some(0);
+        } else {
+            self.bridge.accepted.fetch_add(1, Ordering::Relaxed);
+        }
+        self.remove(attempt.origin);
+        self.probes_left = None;
+        if !self.round.is_full && self.has_suspects() {
+            self.begin_round(now, true);
+        }
+        attempt.delivery
+    }
+
+    /// Records a rejection. Returns true if it has made the message a dead letter.
+    pub(crate) fn handle_rejection(
+        &mut self,
+        now: Instant,
+        lanes: &mut LaneConsumers,
+        attempt: Attempt,
+        rejection: &Rejection,
+    ) -> bool {
+        self.last_error.clone_from(&rejection.summary);
+        self.rejected_at = now;
+        let Attempt { delivery, origin, .. } = attempt;
+        let suspect = if let Origin::Suspect(number, _) = origin { self.suspects.get_mut(&number) } else { None };
+        let Some(suspect) = suspect else { return self.handle_first_rejection(now, lanes, delivery, rejection) };
+        if std::mem::replace(&mut suspect.strikes_since, self.acquittals) != self.acquittals {
+            suspect.strikes = 0;
+        }
+        suspect.strikes += u8::from(suspect.is_accused);
+        suspect.kind = rejection.kind;
+        self.round.next_at = now + self.round.pause;
+        if suspect.strikes >= rejection.kind.strikes_max() {
+            self.remove(origin);
+            dead_letter(delivery, rejection);
+            return true;
+        }
+        suspect.delivery = Some(delivery);
+        self.round.in_flight -= 1;
+        if let Some(rejections) = &mut self.round.rejections_since_acquittal {
+            *rejections += 1;
+            if *rejections == PROBES_MIN {
+                // The remote accepts only a few messages at a time, so the rest of the round would be wasted.
+                self.round.due.clear();
+                self.probes_left = Some(0);
+            }
+        }
+        false
+    }
+
+    /// Raises or clears the problem of a remote that rejects all messages.
+    pub(crate) fn report(&self, problems: &mut BTreeMap<String, String>) {
+        if !self.is_backing_off() {
+            problems.remove(REJECTING);
+            return;
+        }
+        let error = &self.last_error;
+        let problem = format!("{error}. No later message has been accepted, so the bridge keeps retrying");
+        if problems.insert(REJECTING.to_owned(), problem).is_none() {
+            let bridge = &self.bridge.name;
+            tracing::warn!(bridge, error, "remote is rejecting messages; keeping them in the outbox and backing off");
+        }
+    }
+
+    fn handle_first_rejection(
+        &mut self,
+        now: Instant,
+        lanes: &mut LaneConsumers,
+        delivery: Delivery,
+        rejection: &Rejection,
+    ) -> bool {
+        self.bridge.count_refusal(&rejection.reason);
+        if rejection.kind.strikes_max() == 0 {
+            dead_letter(delivery, rejection);
+            return true;
+        }
+        self.probes_left.get_or_insert(PROBES_MIN);
+        let weight = weight_of(lanes, &delivery);
+        if self.weight + weight > CAPACITY && self.has_suspects() {
+            self.probes_left = Some(0);
+            lanes.close(); // so that no prefetched message overtakes this one
+            // The lease of an outbox never ends, so the release cannot fail.
+            let _ = delivery.release();
+            return false;
+        }
+        if self.suspects.is_empty() {
+            self.round = Round::empty(now);
+        }
+        lanes.note_held(&delivery);
+        let suspect = Suspect {
+            delivery: Some(delivery),
+            kind: rejection.kind,
+            weight,
+            accepted_before: self.bridge.accepted.load(Ordering::Relaxed),
+            later_acquittals: 0,
+            is_accused: false,
+            strikes: 0,
+            strikes_since: self.acquittals,
+        };
+        self.suspects.insert(self.next_number, suspect);
+        self.next_number += 1;
+        self.weight += weight;
+        false
+    }
+
+    /// Begins a full round if the remote has just accepted a message or a suspect is accused, and else a sample.
+    fn begin_round(&mut self, now: Instant, has_accepted: bool) {
+        let accepted = &self.bridge.accepted;
+        let in_a_row = self.suspects.values().filter(|suspect| suspect.overtaken_by(accepted) == 0).count() as u64;
+        let mut is_full = has_accepted;
+        for suspect in self.suspects.values_mut() {
+            // A failing remote often rejects a few messages vaguely before it rejects them all.
+            let may_be_outage = suspect.kind == RejectionKind::Vague && in_a_row > 0;
+            suspect.is_accused = suspect.overtaken_by(accepted) > in_a_row && !may_be_outage;
+            suspect.strikes *= u8::from(!may_be_outage);
+            is_full |= suspect.is_accused;
+        }
+        let (due, pause) = match is_full {
+            true => (self.suspects.keys().copied().collect(), REFUSAL_PAUSE.first),
+            false => (self.sample(), REFUSAL_PAUSE.after(self.round.pause)),
+        };
+        self.round = Round { in_flight: self.round.in_flight, ..Round::new(now, is_full, due, pause) };
+        if !has_accepted {
+            // Doubling the suspects in each round gets past a long run of bad messages in a few rounds.
+            let has_room = self.weight < CAPACITY - CAPACITY / 100;
+            self.probes_left = Some(if has_room { self.suspects.len().max(PROBES_MIN) } else { PROBES_MIN });
+        }
+    }
+
+    /// Returns the oldest suspect, the newest one, and one of the others in turn.
+    fn sample(&mut self) -> VecDeque<u64> {
+        let numbers = self.suspects.keys();
+        let in_turn = self.suspects.range(self.sample_from..).next().map(|(number, _)| number);
+        self.sample_from = in_turn.map_or(0, |number| number + 1);
+        let sample = [numbers.clone().next(), in_turn, numbers.clone().next_back()];
+        BTreeSet::from_iter(sample.into_iter().flatten().copied()).into_iter().collect()
+    }
+
+    /// Puts a retried message back among the suspects, first in the round if `is_due`. Returns any other message.
+    fn restore(&mut self, Attempt { delivery, origin, .. }: Attempt, is_due: bool) -> Option<Delivery> {
+        let Origin::Suspect(number, _) = origin else {
+            self.probes_left = self.probes_left.map(|left| left + usize::from(origin == Origin::Lane));
+            return Some(delivery);
+        };
+        let Some(suspect) = self.suspects.get_mut(&number) else { return Some(delivery) };
+        suspect.delivery = Some(delivery);
+        self.round.in_flight -= 1;
+        if is_due {
+            self.round.due.push_front(number);
+        }
+        None
+    }
+
+    /// Removes the suspect of an attempt, if it has one.
+    fn remove(&mut self, origin: Origin) {
+        let Origin::Suspect(number, _) = origin else { return };
+        let Some(suspect) = self.suspects.remove(&number) else { return };
+        self.weight -= suspect.weight;
+        self.round.in_flight -= 1;
+        if self.suspects.is_empty() {
+            self.round = Round::empty(self.round.next_at);
+            self.probes_left = None;
+        }
+    }
+}
+
+impl Drop for Triage {
+    fn drop(&mut self) {
+        let held = self.suspects.values_mut().filter_map(|suspect| suspect.delivery.take());
+        held.for_each(|delivery| drop(delivery.release()));
+    }
+}
+
+/// Returns the part of [`CAPACITY`] that a message takes under the strictest limit.
+///
+/// A leased message cannot be trimmed, so suspects may fill only half of a lane that has limits of its own. Otherwise
+/// the lane would have to refuse publishers.
+fn weight_of(lanes: &LaneConsumers, delivery: &Delivery) -> u64 {
+    let (messages_max, bytes_max) = lanes.limits_of(delivery);
+    let messages = (messages_max / 2).clamp(1, SUSPECTS_MAX as u64);
+    let bytes = (bytes_max / 2).clamp(1, SUSPECT_BYTES_MAX);
+    let cost = primer::internal::frontend::queued_bytes(delivery.message().len()) as u64;
+    (CAPACITY / messages).max((CAPACITY / bytes).saturating_mul(cost).min(CAPACITY))
+}
+
+fn dead_letter(delivery: Delivery, rejection: &Rejection) {
+    // If the lease has ended, the message is delivered again.
+    let _ = delivery.reject(rejection.to_string());
+}
