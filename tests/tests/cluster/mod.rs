@@ -7,6 +7,7 @@ mod bridges;
 mod clients;
 mod clocks;
 mod commands;
+mod dead_letters;
 mod definitions;
 mod devices;
 mod faults;

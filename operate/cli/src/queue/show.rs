@@ -170,7 +170,7 @@ pub(super) fn totals(totals: &QueueTotals) -> String {
 
 /// Returns the result of a move.
 pub(super) fn moved(MovedMessages { from, to, counts }: &MovedMessages) -> String {
-    let Moved { moved, refused, unreadable, .. } = *counts;
+    let Moved { moved, refused, unreadable, orphaned, .. } = *counts;
     let moved = messages(moved as u64);
     let mut shown = match to {
         Some(to) => format!("{moved} moved from {from:?} to {to:?}\n"),
@@ -181,6 +181,12 @@ pub(super) fn moved(MovedMessages { from, to, counts }: &MovedMessages) -> Strin
     }
     if unreadable > 0 {
         let _ = writeln!(shown, "{} could not be read, and not moved", messages(unreadable as u64));
+    }
+    if orphaned > 0 {
+        let origin = from.strip_prefix(primer_core::queue::name::DEAD).unwrap_or(from);
+        let _ =
+            writeln!(shown, "{} not moved, because the group that failed no longer exists", messages(orphaned as u64));
+        let _ = writeln!(shown, "hint: to deliver to all groups, run `primer queue move {origin} {origin} --dead`");
     }
     shown
 }

@@ -7,6 +7,7 @@ use super::{
     Attempts, Content, Counts, EndReason, Event, GroupId, Left, Position,
     group::rank,
     groups::Groups,
+    keys::Keys,
     messages::{At, Messages},
     priority_list::{Entry, Slot},
 };
@@ -148,8 +149,19 @@ impl<T: Content> Tracker<T> {
     }
 
     /// Ends a message for all groups and removes it.
+    ///
+    /// A dead letter without a group returns to every group. If some groups have finished the message already, each of
+    /// the others therefore gets a dead letter of its own.
     pub(super) fn end(&mut self, position: u64, fate: EndReason) {
         let Some((at, entry)) = self.messages.find_mut(position) else { return };
+        if matches!(fate, EndReason::Dead(_)) && entry.wanted != 0 && entry.wanted != self.groups.mask() {
+            for slot in self.groups.slots() {
+                self.groups.keys_mut(slot).into_iter().for_each(Keys::note_ended);
+                self.finish(slot, position, fate, 0);
+            }
+            self.groups.has_freed = true;
+            return;
+        }
         let wanted = std::mem::take(&mut entry.wanted);
         for slot in self.groups.slots().filter(|slot| wanted & (1 << slot) != 0) {
             let key = self.let_go(slot, at.list, position);

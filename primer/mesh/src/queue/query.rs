@@ -95,6 +95,9 @@ pub struct Reply {
     /// Beginning of the next page; missing after the last one.
     #[prost(message, optional, tag = "6")]
     pub next: Option<Cursor>,
+    /// Number of dead letters that were not moved because their consumer group no longer exists.
+    #[prost(uint64, tag = "7")]
+    pub orphaned: u64,
 }
 
 /// Message of a page, with its state at the leader.

@@ -489,6 +489,7 @@ impl Step {
             is_own: true,
             is_held: true,
             deferral: None,
+            skipped_groups: &[],
         };
         self.push_in_draft(node, &dead, push)
     }
@@ -501,7 +502,15 @@ impl Step {
         options: &PushOptions,
     ) -> Result<(), PublishError> {
         let deferral = shared_queue.deferral_of_qos_0().filter(|_| self.joint.is_from_qos_0);
-        let push = PushInDraft { message, options, time_unix_ms: None, is_own: false, is_held: true, deferral };
+        let push = PushInDraft {
+            message,
+            options,
+            time_unix_ms: None,
+            is_own: false,
+            is_held: true,
+            deferral,
+            skipped_groups: &[],
+        };
         self.push_in_draft(node, shared_queue, push)
     }
 

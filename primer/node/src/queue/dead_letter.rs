@@ -149,6 +149,7 @@ impl PendingDeadLetter {
                     is_own: true,
                     is_held: false,
                     deferral: None,
+                    skipped_groups: &[],
                 };
                 dead.push_in_draft(queues, now_ms, push, draft)
             }

@@ -32,6 +32,8 @@ pub(crate) struct PushInDraft<'a> {
     pub(crate) is_held: bool,
     /// Permission to write the message later, and not in the draft.
     pub(crate) deferral: Option<Deferral>,
+    /// Groups that must not get the message, because it is returning to other groups.
+    pub(crate) skipped_groups: &'a [Box<str>],
 }
 
 /// Result of a push that is part of a draft.

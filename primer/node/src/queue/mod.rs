@@ -13,7 +13,7 @@ pub(crate) mod eviction;
 pub(crate) mod group;
 mod inbox;
 mod load;
-mod moving;
+pub(crate) mod moving;
 pub(crate) mod options;
 pub(crate) mod push;
 pub(crate) mod queues;

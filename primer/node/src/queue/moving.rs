@@ -26,4 +26,16 @@ pub struct Moved {
     pub refused: usize,
     /// Number of messages that could not be read. They stay in this queue.
     pub unreadable: usize,
+    /// Number of dead letters whose consumer group no longer exists. They stay in this queue.
+    pub orphaned: usize,
+}
+
+/// Outcome of an attempt to move one message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MoveOutcome {
+    Moved,
+    Refused,
+    Orphaned,
+    /// A consumer holds the message, or it has no destination.
+    Skipped,
 }

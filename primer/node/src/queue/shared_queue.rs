@@ -342,6 +342,12 @@ impl SharedQueue {
         })
     }
 
+    /// Returns the names of the groups for which `is_wanted` returns true.
+    pub(crate) fn group_names(&self, is_wanted: impl Fn(&Queue<Shared>, GroupId) -> bool) -> Vec<Box<str>> {
+        let machine = &self.state.lock().machine;
+        machine.groups().filter(|(group, _, _)| is_wanted(machine, *group)).map(|(_, name, _)| name.into()).collect()
+    }
+
     /// Ends the streams of all consumers.
     pub(crate) fn close_inboxes(&self) {
         let mut wakers = Vec::new();
@@ -949,7 +955,7 @@ impl SharedQueue {
         self: &Arc<Self>,
         queues: &Arc<Queues>,
         now_ms: u64,
-        PushInDraft { message, options, time_unix_ms, is_own, is_held, deferral }: PushInDraft<'_>,
+        PushInDraft { message, options, time_unix_ms, is_own, is_held, deferral, skipped_groups }: PushInDraft<'_>,
         draft: &mut Draft,
     ) -> Result<PushedInDraft, Refused> {
         let ticket = queues.services.storage().map(|_| Arc::default());
@@ -973,6 +979,12 @@ impl SharedQueue {
         let pushed = taken.map(|taken| {
             let position = taken.position;
             let is_duplicate = taken.is_duplicate;
+            // Under the same lock, so the store and the other nodes learn of this no later than of the message.
+            for name in skipped_groups {
+                if let Some(group) = state.machine.group_named(name) {
+                    state.machine.settle(Some(group), position.0..position.0 + 1);
+                }
+            }
             let (Some(ticket), Some((queue, note)), Some(storage)) = (ticket, taken.note, queues.services.storage())
             else {
                 return PushedInDraft { position, is_kept: false, is_held: false, is_duplicate };

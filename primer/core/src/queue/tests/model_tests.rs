@@ -268,6 +268,7 @@ impl Model {
             (EndReason::Expired, _) => {
                 assert!(now_ms > expires_at_ms && !matches!(before, State::Leased(_)));
             }
+            (EndReason::Dead(DeadLetterReason::Overflow), Cause::Push) => assert!(!matches!(before, State::Leased(_))),
             (EndReason::Removed, Cause::GroupGone(of)) => assert_eq!(of, serial),
             _ => panic!("{fate:?} after {cause:?}"),
         }
@@ -284,6 +285,8 @@ impl Model {
             (EndReason::Lost, Cause::Lost(of)) => assert_eq!(of, position),
             (EndReason::Trimmed | EndReason::Dead(DeadLetterReason::Overflow), Cause::Push) => {
                 self.counts.dead += u64::from(fate != EndReason::Trimmed);
+                let is_partly_done = mail.states.iter().any(|(_, state)| *state == State::Ended);
+                assert!(fate == EndReason::Trimmed || !is_partly_done, "the dead letter would return to every group");
                 let others = self.mails.iter().filter(|other| !other.is_gone && !other.is_leased());
                 for other in others {
                     assert!(now_ms <= other.letter.expires_at_ms, "an expired one was to go first");

@@ -46,6 +46,7 @@ use crate::{
         browse::{Browse, BrowseFrom, Page, Seen, read_all},
         definitions,
         effects::PushInDraft,
+        moving::MoveOutcome,
         push::{PushError, Receipt},
         queues::Queues,
         replication::copies,
@@ -433,8 +434,13 @@ impl Queue {
     pub(crate) async fn move_at_leader(&self, target: Option<&Self>, messages_max: usize) -> AtLeader<Moved> {
         let target = target.map(|target| target.name().to_owned());
         self.ask_leader(Operation::Move(MoveQuery { target, messages_max: messages_max as u64 })).await.map(|reply| {
-            let Reply { removed, refused, unreadable, .. } = reply;
-            Moved { moved: count(removed), refused: count(refused), unreadable: count(unreadable) }
+            let Reply { removed, refused, unreadable, orphaned, .. } = reply;
+            Moved {
+                moved: count(removed),
+                refused: count(refused),
+                unreadable: count(unreadable),
+                orphaned: count(orphaned),
+            }
         })
     }
 
@@ -493,8 +499,14 @@ impl Queue {
             // Absent nodes learn of the change when they return.
             let _ = known.wait().await;
         }
-        let Moved { moved, refused, unreadable } = moved;
-        Reply { removed: moved as u64, refused: refused as u64, unreadable: unreadable as u64, ..Reply::default() }
+        let Moved { moved, refused, unreadable, orphaned } = moved;
+        Reply {
+            removed: moved as u64,
+            refused: refused as u64,
+            unreadable: unreadable as u64,
+            orphaned: orphaned as u64,
+            ..Reply::default()
+        }
     }
 
     /// Returns a page, cut to a size that leaves the link to others.
@@ -530,6 +542,9 @@ impl Queue {
     /// Moves up to `messages_max` messages that no consumer holds, oldest first, to the queue `target`. With `None`,
     /// each dead letter returns to its original queue. Priority and key stay the same, and the count of deliveries
     /// starts again. In a cluster, the call ends when the moved messages have their copies in the other queue.
+    ///
+    /// A dead letter that returns to its queue goes only to the group that gave it up. If that group no longer exists
+    /// but others do, the letter stays where it is, unless `target` names the queue: then every group gets it.
     ///
     /// The leader moves the messages, because only it knows which ones consumers hold. A move to a
     /// [local](crate::Definition::local) queue therefore fills the one at the leader.
@@ -567,9 +582,13 @@ impl Queue {
                     break;
                 }
                 match self.move_one(target, seen, &mut pending) {
-                    Some(true) => moved.moved += 1,
-                    Some(false) => moved.refused += 1,
-                    None => continue,
+                    MoveOutcome::Moved => moved.moved += 1,
+                    MoveOutcome::Refused => moved.refused += 1,
+                    MoveOutcome::Orphaned => {
+                        moved.orphaned += 1;
+                        continue; // doesn't count towards the maximum, or the letters behind it would be stuck
+                    }
+                    MoveOutcome::Skipped => continue,
                 }
                 left -= 1;
             }
@@ -583,18 +602,31 @@ impl Queue {
         moved
     }
 
-    /// Moves one message. Returns `None` if a consumer holds the message, or if the message has no destination.
-    fn move_one(&self, target: Option<&Self>, seen: &Seen, pending: &mut Vec<PendingMove>) -> Option<bool> {
+    fn move_one(&self, target: Option<&Self>, seen: &Seen, pending: &mut Vec<PendingMove>) -> MoveOutcome {
         let queues = &self.node.parts.queues;
         let item = seen.envelope.item();
+        let position = seen.envelope.position();
+        let is_target_explicit = target.is_some();
         let origin = || queues.registry.get_or_make(queues, &item.dead()?.queue).ok();
-        let target = target.map_or_else(origin, |target| Some(target.shared_queue.clone()))?;
-        if queues.services.storage().is_some_and(|storage| storage.admits().is_err()) {
-            return Some(false); // neither queue accepts messages, so the message keeps its place
+        let Some(target) = target.map_or_else(origin, |target| Some(target.shared_queue.clone())) else {
+            return MoveOutcome::Skipped;
+        };
+        let mut other_groups = Vec::new();
+        if let Some(letter) = item.dead().filter(|letter| letter.queue == target.name && !letter.group.is_empty()) {
+            let groups = target.group_names(|_, _| true);
+            if groups.iter().any(|name| **name == *letter.group) {
+                other_groups.extend(groups.into_iter().filter(|name| **name != *letter.group));
+            } else if !groups.is_empty() && !is_target_explicit {
+                return MoveOutcome::Orphaned;
+            }
         }
+        if queues.services.storage().is_some_and(|storage| storage.admits().is_err()) {
+            return MoveOutcome::Refused; // neither queue accepts messages, so the message keeps its place
+        }
+        let finished_groups = self.shared_queue.group_names(|machine, group| !machine.is_pending(group, position));
         let mut draft = Draft::default();
-        if !self.take_out(seen.envelope.position(), &mut draft) {
-            return None;
+        if !self.take_out(position, &mut draft) {
+            return MoveOutcome::Skipped;
         }
         let mut extra = item.extra();
         extra.id = None;
@@ -614,27 +646,27 @@ impl Queue {
             is_own: true,
             is_held: false,
             deferral: None,
+            skipped_groups: &other_groups,
         };
         let is_taken = target.push_in_draft(queues, now_ms, push, &mut draft);
         if is_taken.is_err() {
             let options = PushOptions { extra: item.extra(), ..options };
-            let push = PushInDraft { options: &options, ..push };
+            let push = PushInDraft { options: &options, skipped_groups: &finished_groups, ..push };
             if let Err(why) = self.shared_queue.push_in_draft(queues, now_ms, push, &mut draft) {
                 if queues.services.storage().is_none() {
                     queues.services.drops.add(reason_of(why), 1);
                 }
                 // The store keeps its record, so the next start finds the message in its old place.
-                return Some(false);
+                return MoveOutcome::Refused;
             }
         }
         let copied = if is_taken.is_ok() { &target } else { &self.shared_queue }.await_copies(queues, 1);
-        let position = seen.envelope.position();
         let commit = queues.services.storage().map(|storage| storage.store().submit(draft));
         if let Some(commit) = commit {
             queues.dead_letters.moved(commit, &self.shared_queue, position);
         }
         pending.push(PendingMove { position, commit, copied });
-        Some(is_taken.is_ok())
+        if is_taken.is_ok() { MoveOutcome::Moved } else { MoveOutcome::Refused }
     }
 
     /// Ends moved messages at the other nodes, once the moves are durable and copied. This is a task of its own,
