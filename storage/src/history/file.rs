@@ -3,8 +3,8 @@
 //! ```text
 //! block    header, body compressed with LZ4
 //! header   "PLG" and the format 1, u32 CRC32C of the log's identifier and the rest of the header, then u64 each:
-//!          position in the file, first offset, offset behind the last record, first time, last time (milliseconds
-//!          since 1970), length of the body, its length before the compression, its CRC32C
+//!          position in the file, first offset, offset behind the last record, earliest time, last time
+//!          (milliseconds since 1970), length of the body, its length before the compression, its CRC32C
 //! index    the headers of all blocks again, and a header without records whose position and length are the index's
 //! ```
 
@@ -25,7 +25,7 @@ pub(super) struct Header {
     pub(super) position: u64,
     pub(super) first: u64,
     pub(super) end: u64,
-    pub(super) first_unix_ms: u64,
+    pub(super) earliest_unix_ms: u64,
     pub(super) last_unix_ms: u64,
     len: u64,
     plain_len: u64,
@@ -40,7 +40,7 @@ impl Header {
             position: base + out.len() as u64,
             first: block.offsets.start,
             end: block.offsets.end,
-            first_unix_ms: block.first_unix_ms,
+            earliest_unix_ms: block.earliest_unix_ms,
             last_unix_ms: block.last_unix_ms,
             len: body.len() as u64,
             plain_len: block.body.len() as u64,
@@ -66,8 +66,8 @@ impl Header {
     }
 
     fn encode(&self, log: u64) -> Vec<u8> {
-        let Self { position, first, end, first_unix_ms, last_unix_ms, len, plain_len, checksum } = *self;
-        let fields = [position, first, end, first_unix_ms, last_unix_ms, len, plain_len, checksum]
+        let Self { position, first, end, earliest_unix_ms, last_unix_ms, len, plain_len, checksum } = *self;
+        let fields = [position, first, end, earliest_unix_ms, last_unix_ms, len, plain_len, checksum]
             .map(u64::to_le_bytes)
             .concat();
         let checksum = crc32c::crc32c_append(crc32c::crc32c(&log.to_le_bytes()), &fields);
@@ -76,9 +76,9 @@ impl Header {
 
     fn decode(log: u64, bytes: &[u8]) -> Option<Self> {
         let fields: [[u8; 8]; 8] = bytes.strip_prefix(MAGIC)?.get(4..)?.as_chunks().0.try_into().ok()?;
-        let [position, first, end, first_unix_ms, last_unix_ms, len, plain_len, checksum] =
+        let [position, first, end, earliest_unix_ms, last_unix_ms, len, plain_len, checksum] =
             fields.map(u64::from_le_bytes);
-        Some(Self { position, first, end, first_unix_ms, last_unix_ms, len, plain_len, checksum })
+        Some(Self { position, first, end, earliest_unix_ms, last_unix_ms, len, plain_len, checksum })
             .filter(|header| header.encode(log) == bytes)
     }
 }

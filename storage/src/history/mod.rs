@@ -22,9 +22,9 @@ use crate::{disk::Disk, limits::LABEL_BYTES_MAX, state::intervals::Intervals};
 pub struct Block {
     /// Offsets of the records; not empty.
     pub offsets: Range<u64>,
-    /// Time of the first record, in milliseconds since 1970.
-    pub first_unix_ms: u64,
-    /// Time of the last record.
+    /// Earliest time of any record, in milliseconds since 1970. It may be before the times of earlier blocks.
+    pub earliest_unix_ms: u64,
+    /// Upper bound for the times of the records. It never decreases from one block to the next.
     pub last_unix_ms: u64,
     /// Records in the encoding of the owner.
     pub body: Vec<u8>,
@@ -224,6 +224,14 @@ impl History {
             .values()
             .filter_map(|file| file.blocks.get(file.blocks.partition_point(|block| block.last_unix_ms < unix_ms)));
         blocks.map(|block| block.first).min()
+    }
+
+    /// Returns the first offset of the last block with a record from before this time.
+    #[must_use]
+    pub fn seek_last_before(&self, unix_ms: u64) -> Option<u64> {
+        let blocks =
+            self.files.values().filter_map(|file| file.blocks.iter().rfind(|block| block.earliest_unix_ms < unix_ms));
+        blocks.map(|block| block.first).max()
     }
 
     /// Returns the offset at which [`trim`](Self::trim) leaves at most `bytes` bytes.

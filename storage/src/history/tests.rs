@@ -2,7 +2,12 @@ use super::*;
 
 fn block(number: u64) -> Block {
     let body = format!("block {number} ").repeat(20).into();
-    Block { offsets: number * 10..number * 10 + 10, first_unix_ms: number * 100, last_unix_ms: number * 100 + 50, body }
+    Block {
+        offsets: number * 10..number * 10 + 10,
+        earliest_unix_ms: number * 100,
+        last_unix_ms: number * 100 + 50,
+        body,
+    }
 }
 
 fn open(disk: &Arc<dyn Disk>) -> History {

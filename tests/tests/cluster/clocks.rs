@@ -1,6 +1,6 @@
 //! Gateways without a battery clock. No acknowledgement, no merge and no deletion may depend on one wall clock.
 
-use std::{process::Command, thread, time::Duration};
+use std::{path::Path, process::Command, thread, time::Duration};
 
 use primer_harness::{
     Client, Launch, ScratchDir, peers,
@@ -12,6 +12,15 @@ use crate::cluster::{
     logs::{await_chain, chains::await_voters, records},
 };
 
+/// Returns a broker whose wall clock follows a file, which has a time in the notation of faketime.
+fn with_clock(file: &Path) -> Launch {
+    Launch::new()
+        .env("LD_PRELOAD", &peers::faketime().to_string_lossy())
+        .env("FAKETIME_TIMESTAMP_FILE", &file.to_string_lossy())
+        .env("FAKETIME_CACHE_DURATION", "1")
+        .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+}
+
 /// Sites whose wall clocks a test can set.
 struct ClockedSites {
     sites: Sites,
@@ -21,15 +30,9 @@ struct ClockedSites {
 impl ClockedSites {
     /// Starts a node for each time in the notation of faketime; `None` on a machine without faketime.
     fn start(times: &[&str]) -> Self {
-        let library = peers::faketime();
         let folder = ScratchDir::new("clocks");
         let launch = |(at, time): (usize, &&str)| {
-            Launch::new()
-                .env("LD_PRELOAD", &library.to_string_lossy())
-                .env("FAKETIME_TIMESTAMP_FILE", &folder.write(&at.to_string(), time).to_string_lossy())
-                .env("FAKETIME_CACHE_DURATION", "1")
-                .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
-                .env("PRIMER_DEVICES__TWIN", "true")
+            with_clock(&folder.write(&at.to_string(), time)).env("PRIMER_DEVICES__TWIN", "true")
         };
         let launches: Vec<Launch> = times.iter().enumerate().map(launch).collect();
         Self { sites: Sites::start_each(&launches), folder }
@@ -56,7 +59,7 @@ fn a_node_that_boots_twice_from_one_image_in_1970_still_reaches_the_others() {
     let nodes = &mut clocked.sites.nodes;
     let mut subscriber = worker(&nodes[0], "readings");
     nodes[1].kill9();
-    let shell = |script: &str, folder: &std::path::Path| {
+    let shell = |script: &str, folder: &Path| {
         assert!(Command::new("sh").args(["-ec", script]).current_dir(folder).status().expect("a shell").success());
     };
     shell("cp -a data image", nodes[1].dir());
@@ -167,4 +170,50 @@ fn a_backup_at_a_node_with_a_late_clock_keeps_messages_that_expire() {
     ran::run(&["restore", "--data", &data, &backup], b"").said(0, &[]);
     let restored = Launch::new().args(&["--data", &data]).start();
     expect_numbers(&mut worker(&restored, "$queue/jobs"), 0..5);
+}
+
+/// Regression: after one record from a boot with a wrong clock, a range returned 1 of its 101 records and exited with 0.
+#[test]
+#[ignore = "needs faketime"]
+fn time_range_returns_all_records_around_wrong_timestamp() {
+    // Many later records push the earlier ones from memory into the log's files.
+    let ahead = "@2030-06-02 12:00:00";
+    for (wrong, later) in [(ahead, 1), (ahead, 20_000), ("@2030-05-31 12:00:00", 20_000)] {
+        let folder = ScratchDir::new("clock");
+        let mut node = with_clock(&folder.write("time", "@2030-06-01 10:00:00")).args(&["--data", "data"]).start();
+        json(&node, &["log", "create", "l", "--bind", "t"]);
+        let boots = [
+            ("@2030-06-01 11:00:00", 0..1),
+            ("@2030-06-01 12:00:00", 1..2),
+            (wrong, 1_000..1_001),
+            ("@2030-06-01 12:30:00", 2..102),
+            ("@2030-06-01 14:00:00", 2_000..2_000 + later),
+        ];
+        for (time, numbers) in boots {
+            folder.write("time", time);
+            node.restart();
+            publish_numbers(&node, "t", numbers);
+        }
+        let read = |range: &str| {
+            let ran = against(&node, &format!("log read l --raw {range}"));
+            Vec::from_iter(ran.text().lines().map(|line| line.parse::<u32>().expect("a number")))
+        };
+        let in_range = read("--from 2030-06-01T11:30:00Z --to 2030-06-01T13:00:00Z");
+        assert_eq!(in_range, Vec::from_iter(1..102), "{wrong}");
+        assert_eq!(read("--from 2030-06-01T13:00:00Z --to 2030-06-01T15:00:00Z").len(), later as usize, "{wrong}");
+        assert_eq!(read("--from earliest").len(), 103 + later as usize);
+    }
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn record_dated_in_future_does_not_suspend_max_age() {
+    let folder = ScratchDir::new("clock");
+    let mut node = with_clock(&folder.write("time", "+365d")).args(&["--data", "data"]).start();
+    json(&node, &["log", "create", "l", "--bind", "t", "--max-age", "2s"]);
+    publish_numbers(&node, "t", 0..1);
+    folder.write("time", "+0");
+    node.restart();
+    publish_numbers(&node, "t", 1..10);
+    eventually("the records are deleted", || records(&node).is_empty());
 }

@@ -104,6 +104,9 @@ struct Pages<'l> {
     left: usize,
     /// Number of records that the user may not read.
     hidden: u64,
+    /// Time range of the first page in milliseconds since 1970, which offsets alone cannot express.
+    since_unix_ms: Option<u64>,
+    until_unix_ms: Option<u64>,
 }
 
 impl Append {
@@ -213,12 +216,15 @@ impl Pages<'_> {
             topic: self.listing.topic.clone(),
             from: Some(from),
             to,
+            since_unix_ms: self.since_unix_ms,
+            until_unix_ms: self.until_unix_ms,
             max: Some(self.left.clamp(1, PAGE)),
             wait,
             provisional,
             ..ReadRecords::default()
         })?;
         self.count(&page.records, page.hidden);
+        (self.since_unix_ms, self.until_unix_ms) = (page.since_unix_ms, page.until_unix_ms);
         Ok(page)
     }
 
@@ -234,7 +240,14 @@ impl Last {
     }
 
     fn print(&self, mut range: Range) -> anyhow::Result<()> {
-        let mut pages = Pages { control: Control::open(&self.target)?, listing: self, left: 0, hidden: 0 };
+        let mut pages = Pages {
+            control: Control::open(&self.target)?,
+            listing: self,
+            left: 0,
+            hidden: 0,
+            since_unix_ms: None,
+            until_unix_ms: None,
+        };
         let mut csv = CsvExport::default();
         let mut has_header = !self.csv;
         if self.csv && !range.follows {

@@ -67,6 +67,10 @@ struct Reading {
     from: Option<String>,
     /// End, in the same form.
     to: Option<String>,
+    /// `since_unix_ms` of the previous page, which keeps a time range in effect when `from` is an offset.
+    since_unix_ms: Option<u64>,
+    /// `until_unix_ms` of the previous page, which keeps a time range in effect when `to` is an offset.
+    until_unix_ms: Option<u64>,
     /// Topic filter.
     topic: Option<String>,
     /// Number of records, 1 to 1,000.
@@ -165,11 +169,24 @@ async fn trim_log(app: AppState, Path(name): Path<String>, Json(body): Json<NewP
     responses((status = 200, body = LogRecords))
 )]
 async fn read_records(app: AppState, Path(name): Path<String>, query: Query<Reading>) -> Answer<LogRecords> {
-    let Reading { from, to, topic, limit: max, last, payload_max } = query.0;
+    let Reading { from, to, since_unix_ms, until_unix_ms, topic, limit: max, last, payload_max } = query.0;
     let from = from.map(LogPosition::Text);
     let to = to.map(LogPosition::Text);
     let last = last.unwrap_or(false);
-    app.call(ReadRecords { name, topic, from, to, max, payload_max, last, wait: false, provisional: None }).await
+    app.call(ReadRecords {
+        name,
+        topic,
+        from,
+        to,
+        since_unix_ms,
+        until_unix_ms,
+        max,
+        payload_max,
+        last,
+        wait: false,
+        provisional: None,
+    })
+    .await
 }
 
 /// Returns the last record of each topic, in the order of the topics.
@@ -199,7 +216,12 @@ async fn export_records(
         Arc::clone(&app.pulls).try_acquire_owned().map_err(|_| ApiError::busy("too many exports are running"))?;
     let open = async {
         let log = app.console.node().log(&name)?.filtered(query.topic.as_deref().unwrap_or("#"))?;
-        let from = if from == Start::Last { from } else { Start::Offset(log.offset_of(from).await?) };
+        // Both readers must start at the same record, so a start that depends on the present is resolved once.
+        let from = match from {
+            Start::Last | Start::Time(_) => from,
+            Start::Ago(_) => log.bookmark(from).start,
+            _ => Start::Offset(log.offset_of(from).await?),
+        };
         // The reader for the columns ends no earlier than that for the rows.
         let rows = log.read_between(from, to).await?;
         if from == Start::Last {

@@ -104,16 +104,17 @@ function Log({ query }) {
     ${asCommand(['primer', 'log', 'read', '--', name], url('/logs/{name}/records', { name }))}`;
 }
 
-function Records({ query: { name, topic, after, ...query } }) {
+function Records({ query: { name, topic, after, since, ...query } }) {
   const from = query.from || (topic ? '1h' : ''); // the newest records of one topic can be anywhere
   const isLast = from === 'last';
   const page = { name, topic, limit: PAGE, payload_max: 256 };
-  const range = useGet('/logs/{name}/records', { ...page, from, last: !from }, !isLast);
+  const since_unix_ms = since ? Number(since) : undefined;
+  const range = useGet('/logs/{name}/records', { ...page, from, since_unix_ms, last: !from }, !isLast);
   const last = useGet('/logs/{name}/last', { ...page, after }, isLast);
   const { data, error } = isLast ? last : range;
   const next = isLast
     ? last.data?.records.length === PAGE && { after: last.data.after }
-    : from && range.data && range.data.next < range.data.end && { from: range.data.next };
+    : from && range.data && range.data.next < range.data.end && { from: range.data.next, since: range.data.since_unix_ms ?? '' };
   const [picked, pick] = useState(/** @type {any} */ (null));
   const show = (one) => async () => {
     const { records } = await request('get', '/logs/{name}/records', { name, from: String(one.offset), limit: 1 });
@@ -125,9 +126,9 @@ function Records({ query: { name, topic, after, ...query } }) {
   ];
   return html`
     <div class="row tools">
-      ${form('Go', (values) => go({ ...values, after: '' }), field('From', 'from', { placeholder: START }),
+      ${form('Go', (values) => go({ ...values, after: '', since: '' }), field('From', 'from', { placeholder: START }),
         field('Topic filter', 'topic', { defaultValue: topic }))}
-      ${switches('from', { '': 'Newest', earliest: 'Oldest', last: 'Last of each topic' }, { after: '' })}
+      ${switches('from', { '': 'Newest', earliest: 'Oldest', last: 'Last of each topic' }, { after: '', since: '' })}
       <a class="button" href=${url('/logs/{name}/csv', { name, topic, from })} download=${`${name}.csv`}>
         Download as CSV
       </a>

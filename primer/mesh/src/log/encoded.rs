@@ -3,7 +3,7 @@
 use primer_core::{message::NEVER_MS, message_bytes, queue::name};
 
 use super::{
-    query::Content,
+    query::{Content, PublishedOnly},
     wire::{Batch, Bytes, Message as _},
 };
 
@@ -17,6 +17,20 @@ pub fn topic_of(mut encoded: &[u8]) -> Option<&str> {
     let _key = encoded.split_off_first()?;
     let len = prost::decode_length_delimiter(&mut encoded).ok()?;
     Some(message_bytes::parts(encoded.get(..len)?, NEVER_MS)?.topic)
+}
+
+/// Returns the time that readers see for a record, in milliseconds since 1970.
+///
+/// The time of a row is that of its batch, which never decreases along the log. A record's own time may be earlier.
+#[must_use]
+pub fn time_of((_, batch_unix_ms, encoded): &Row) -> u64 {
+    let published_ms = PublishedOnly::decode(&encoded[..]).ok().and_then(|only| only.published_unix_ms);
+    published_ms.map_or(*batch_unix_ms, |published_ms| published_ms.min(*batch_unix_ms))
+}
+
+/// Returns the offset after the last of these records whose own time is before `unix_ms`.
+pub fn end_of_time(rows: impl Iterator<Item = Row>, unix_ms: u64) -> Option<u64> {
+    rows.filter(|row| time_of(row) < unix_ms).last().map(|(offset, ..)| offset + 1)
 }
 
 /// Returns true if there is no filter, or if the filter matches a topic. Unlike in a subscription, wildcards also match

@@ -302,6 +302,12 @@ impl LocalLog {
         self.recent.iter().find(|batch| batch.end.unix_ms >= unix_ms).map(Batch::first)
     }
 
+    /// Returns the offset after the last record in memory that is from before a time.
+    #[must_use]
+    pub fn seek_end(&self, unix_ms: u64) -> Option<u64> {
+        encoded::end_of_time(encoded::rows(self.recent.iter()), unix_ms)
+    }
+
     /// Returns the records that have not moved to the files.
     pub fn recent_rows(&self) -> impl Iterator<Item = Row> {
         encoded::rows(self.recent.iter())

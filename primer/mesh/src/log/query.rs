@@ -33,12 +33,21 @@ pub struct Content {
     /// Number of rules that the message has passed through.
     #[prost(uint32, tag = "4")]
     pub hops: u32,
-    /// Time of the publish, for a record that has waited in an outbox.
+    /// Time of the publish, if it is before that of the batch: the record has waited in an outbox, or a wrong clock has
+    /// moved the time of the log ahead.
     #[prost(uint64, optional, tag = "5")]
     pub published_unix_ms: Option<u64>,
     /// Place that the record has had in an outbox with provisional readers.
     #[prost(message, optional, tag = "6")]
     pub provisional: Option<ProvisionalPlace>,
+}
+
+/// The field [`Content::published_unix_ms`] alone, which decodes without copies.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct PublishedOnly {
+    /// Time of the publish.
+    #[prost(uint64, optional, tag = "5")]
+    pub published_unix_ms: Option<u64>,
 }
 
 /// The field [`Content::provisional`] alone, which decodes without copies.
@@ -143,6 +152,9 @@ pub struct Query {
     /// Time of the last publish in an append, in milliseconds since 1970, if the members agree on the time.
     #[prost(uint64, optional, tag = "10")]
     pub published_unix_ms: Option<u64>,
+    /// Time for which the offset after the last earlier record is wanted.
+    #[prost(uint64, optional, tag = "11")]
+    pub seek_end: Option<u64>,
 }
 
 /// Request of a consumer.

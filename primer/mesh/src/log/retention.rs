@@ -25,6 +25,9 @@ pub struct Cutoff {
     pub unix_ms: u64,
     /// Offset from which all records stay, whatever their times.
     pub offset_max: u64,
+    /// True if the oldest record is dated in the future. It then goes as soon as a later record is too old. Waiting for
+    /// its date would suspend the maximum age for as long as a clock was once ahead.
+    pub is_oldest_ahead: bool,
 }
 
 /// Retention at one node. Each limit applies once it is exceeded by a step, so that the trim point moves rarely.
@@ -59,12 +62,13 @@ impl Retention {
     pub fn cutoff(&self, first: u64, expiry: Expiry) -> Option<Cutoff> {
         let Expiry { unix_ms, age_ms, old_end } = expiry;
         let oldest_age_ms = unix_ms.saturating_sub(self.status.first_unix_ms.unwrap_or(unix_ms));
-        if first >= old_end || !self.exceeds(oldest_age_ms, age_ms, 1) {
+        let is_oldest_ahead = self.status.first_unix_ms > Some(unix_ms);
+        if first >= old_end || !(is_oldest_ahead || self.exceeds(oldest_age_ms, age_ms, 1)) {
             return None;
         }
         // A hole behind old records may have young ones.
         let hole = self.status.next_missing(self.status.next_held(first).unwrap_or(first));
-        Some(Cutoff { unix_ms: unix_ms - age_ms, offset_max: hole.min(old_end) })
+        Some(Cutoff { unix_ms: unix_ms.checked_sub(age_ms)?, offset_max: hole.min(old_end), is_oldest_ahead })
     }
 
     /// Returns true if the oldest files have to go for the size of the log.

@@ -163,25 +163,33 @@ impl Log {
 
     /// Reads from `start` to before `end`, or to the present end of the log if that is earlier.
     ///
+    /// A bound that is a time or an age selects records by [`Record::time`], wherever they are in the log.
+    ///
     /// # Errors
     /// Fails if no replica answers.
     ///
     /// # Cancel safety
     /// This method is cancel safe: it changes nothing.
     pub async fn read_between(&self, start: Start, end: Start) -> Result<Reader, LogError> {
-        let end = self.offset_up_to_end(end).await?;
-        Ok(Reader::new(self, Bookmark::at(start), None, Some(end)))
+        let until_unix_ms = self.logs().time_of(end);
+        let end = self.offset_up_to_end(until_unix_ms.map_or(end, Start::Time)).await?;
+        Ok(Reader::new(self, Bookmark::at(start), None, Some(end), 0..until_unix_ms.unwrap_or(u64::MAX)))
     }
 
-    /// Returns the offset for `position`, or the present end of the log if that is earlier. A provisional handle at a
-    /// node that is left alone takes the end that this node knows.
+    /// Returns the offset at which a range up to `position` ends, at most the present end of the log. A provisional
+    /// handle at a node that is left alone takes the end that this node knows.
     pub(super) async fn offset_up_to_end(&self, position: Start) -> Result<u64, LogError> {
         let log = self.logs().find(&self.name).await?;
         let end = match self.logs().status_if_left_alone(&log) {
             Some(own) if self.is_provisional => own.end,
             _ => self.offset_of(Start::Latest).await?,
         };
-        if position == Start::Latest { Ok(end) } else { Ok(self.offset_of(position).await?.min(end)) }
+        let offset = match self.logs().time_of(position) {
+            Some(unix_ms) => self.logs().resolve_end(&log, unix_ms).await?,
+            None if position == Start::Latest => end,
+            None => self.offset_of(position).await?,
+        };
+        Ok(offset.min(end))
     }
 
     /// Reads from `start` on, and then waits for new records. Also waits while the log is out of reach.
@@ -215,7 +223,7 @@ impl Log {
     #[doc(hidden)]
     #[must_use]
     pub fn resume_after(&self, bookmark: Bookmark, seen: Option<SeenRecords>) -> Reader {
-        Reader::new(self, bookmark, seen, None)
+        Reader::new(self, bookmark, seen, None, 0..u64::MAX)
     }
 
     /// Returns the last record of each topic, a page at a time and in the order of the topics. The page has the topics

@@ -294,6 +294,30 @@ impl Logs {
         }
     }
 
+    /// Returns the time that a position stands for, in milliseconds since 1970, or `None` if it isn't a time or an age.
+    pub(super) fn time_of(&self, position: Start) -> Option<u64> {
+        match self.fix(position) {
+            Start::Time(unix_ms) if position != Start::Latest => Some(unix_ms),
+            _ => None,
+        }
+    }
+
+    /// Returns the offset after the last record from before a time. Records up to there may still be later than that
+    /// time, because the times of records are not sorted.
+    pub(super) async fn resolve_end(self: &Arc<Self>, log: &SharedLog, unix_ms: u64) -> Result<u64, LogError> {
+        let Status { first: mut found, end, .. } = self.status(log).await?;
+        for incarnation in self.sources(log) {
+            let query = Query { log: log.id, seek_end: Some(unix_ms), ..Query::default() };
+            let Some(answer) = self.ask(incarnation, query).await else { continue };
+            found = found.max(answer.found.unwrap_or(found));
+            if answer.status.is_some_and(|status| status.is_member && status.next_missing(found) >= end) {
+                return Ok(found);
+            }
+        }
+        // A node that does not answer may have later records from before this time.
+        Ok(if self.reach.borrow().is_whole { found } else { end })
+    }
+
     /// Returns the offset for a start.
     pub(super) async fn resolve(self: &Arc<Self>, log: &SharedLog, start: Start) -> Result<u64, LogError> {
         let unix_ms = match (start, self.fix(start)) {
@@ -746,6 +770,8 @@ async fn look_up(log: &Arc<SharedLog>, query: &Query, now_ms: u64) -> std::io::R
     let mut answer = Answer { status: Some(log.state.lock().status()), ..Answer::default() };
     if let Some(unix_ms) = query.seek {
         answer.found = log.seek(unix_ms).await?;
+    } else if let Some(unix_ms) = query.seek_end {
+        answer.found = log.seek_end(unix_ms).await?;
     }
     Ok(answer)
 }

@@ -284,8 +284,14 @@ impl Chores {
         let status = &retention.status;
         let definition = log.definition();
         let mut first = retention.first_by_count(definition.max_messages);
-        if let Some(Cutoff { unix_ms, offset_max }) = expiry.and_then(|expiry| retention.cutoff(first, expiry)) {
-            first = first.max(log.seek(unix_ms).await?.unwrap_or(status.end).min(offset_max));
+        if let Some(Cutoff { unix_ms, offset_max, is_oldest_ahead }) =
+            expiry.and_then(|expiry| retention.cutoff(first, expiry))
+        {
+            let old_end = match is_oldest_ahead {
+                true => log.seek_end(unix_ms).await?.unwrap_or(first),
+                false => log.seek(unix_ms).await?.unwrap_or(status.end),
+            };
+            first = first.max(old_end.min(offset_max));
         }
         if retention.is_too_large(log.state.lock().file_bytes, definition.max_bytes) {
             first = first.max(log.with_files(move |files| Ok(files.offset_to_keep(definition.max_bytes))).await?);

@@ -112,6 +112,7 @@ pub(super) fn push_in_draft(
         time_unix_ms: None,
         is_own: false,
         is_held: false,
+        skipped_groups: &[],
     };
     queue.push_in_draft(&host.queues, now_ms, push, draft).map(|_| resume(host, log))
 }

@@ -1,6 +1,7 @@
 //! Reading a log from any node. A reader has at most two blocks in memory, however far behind it is.
 
 use std::{
+    ops::Range,
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
@@ -87,6 +88,8 @@ struct Reading {
     logs: Arc<Logs>,
     log: Arc<SharedLog>,
     filter: Option<Arc<str>>,
+    /// Times of the wanted records, in milliseconds since 1970.
+    times: Range<u64>,
     pages: mpsc::Sender<Result<Records, LogError>>,
     /// True if the reader goes on with the outbox while the log is out of reach.
     is_provisional: bool,
@@ -96,8 +99,14 @@ struct Reading {
 }
 
 impl Reader {
-    /// Reads up to before `end`, or for ever.
-    pub(super) fn new(log: &Log, bookmark: Bookmark, seen: Option<SeenRecords>, end: Option<u64>) -> Self {
+    /// Reads up to before `end`, or for ever. Skips the records whose times are outside of `times`.
+    pub(super) fn new(
+        log: &Log,
+        bookmark: Bookmark,
+        seen: Option<SeenRecords>,
+        end: Option<u64>,
+        times: Range<u64>,
+    ) -> Self {
         let logs = log.logs();
         let (sender, pages) = mpsc::channel(1);
         let opening = Arc::new(Opening {
@@ -121,12 +130,14 @@ impl Reader {
                 let (log, offset, since_unix_ms) = opened?;
                 let seen = so_far.or(seen_before);
                 let anchor = shared.first.get().and_then(|first| first.anchor);
-                let reading = Reading { logs: own, log, filter, pages: sender.clone(), is_provisional, seen, anchor };
+                let times = times.start.max(since_unix_ms)..times.end;
+                let reading =
+                    Reading { logs: own, log, filter, times, pages: sender.clone(), is_provisional, seen, anchor };
                 let offset = match offset {
                     Some(offset) => offset,
                     None => reading.read_last(&shared).await?,
                 };
-                reading.read(offset, since_unix_ms, end).await
+                reading.read(offset, end).await
             };
             if let Err(error) = result.await {
                 // The reader may have left.
@@ -252,8 +263,8 @@ impl Reading {
         Ok(end)
     }
 
-    /// Sends the records from `offset` on that are not older than `since_unix_ms`, up to before `end` or for ever.
-    async fn read(mut self, mut offset: u64, since_unix_ms: u64, end: Option<u64>) -> Result<(), LogError> {
+    /// Sends the wanted records from `offset` on, up to before `end` or for ever.
+    async fn read(mut self, mut offset: u64, end: Option<u64>) -> Result<(), LogError> {
         let name = self.log.name();
         let last = end.unwrap_or(u64::MAX);
         let pages = self.pages.clone();
@@ -273,7 +284,7 @@ impl Reading {
             }
             if self.is_at_outbox(offset) {
                 let changed = log.changed.notified();
-                match self.next_provisional(since_unix_ms).await {
+                match self.next_provisional().await {
                     Some(records) => room.send(Ok(records)),
                     // A new record and the end of the pause both lead to another look.
                     None => drop(timeout(BEAT, changed).await),
@@ -297,7 +308,7 @@ impl Reading {
                 }
                 Ok(Some(page)) => {
                     offset = page.end().min(last);
-                    room.send(Ok(self.records_of(page, offset, since_unix_ms)));
+                    room.send(Ok(self.records_of(page, offset)));
                 }
                 Ok(None) => {}
                 Err(skipped @ LogError::Skipped { next, .. }) => {
@@ -305,8 +316,7 @@ impl Reading {
                     room.send(Err(skipped));
                 }
                 Err(LogError::Blocked) if end.is_none() => {
-                    let overtaking =
-                        if self.may_overtake() { self.next_provisional(since_unix_ms).await } else { None };
+                    let overtaking = if self.may_overtake() { self.next_provisional().await } else { None };
                     match overtaking {
                         Some(records) => room.send(Ok(records)),
                         None => sleep(TICK).await,
@@ -317,23 +327,20 @@ impl Reading {
         }
         // A read up to the end of the log ends with the outbox as it is.
         while self.is_at_outbox(offset)
-            && let Some(records) = self.next_provisional(since_unix_ms).await
+            && let Some(records) = self.next_provisional().await
             && pages.send(Ok(records)).await.is_ok()
         {}
         Ok(())
     }
 
     /// Returns the records of a page that the reader wants, up to before `end`.
-    fn records_of(&self, page: Page, end: u64, since_unix_ms: u64) -> Records {
+    fn records_of(&self, page: Page, end: u64) -> Records {
         // An anchor that could not be checked yet stays in the bookmark.
         let anchor = self.anchor.or(Anchor::of(&page));
-        let rows = page.rows().filter(|(offset, unix_ms, encoded)| {
-            *offset < end
-                && *unix_ms >= since_unix_ms
-                && encoded::is_wanted(self.filter.as_deref(), encoded)
-                && !self.has_seen(*offset, encoded)
+        let rows = page.rows().filter(|(offset, _, encoded)| {
+            *offset < end && encoded::is_wanted(self.filter.as_deref(), encoded) && !self.has_seen(*offset, encoded)
         });
-        let mut records = self.charged(rows.filter_map(Record::decode).collect(), Some(end));
+        let mut records = self.charged(self.decode_in_time(rows), Some(end));
         records.anchor = anchor;
         records
     }
@@ -377,18 +384,22 @@ impl Reading {
     }
 
     /// Returns the next records of the outbox; `None` if there are none now.
-    async fn next_provisional(&mut self, since_unix_ms: u64) -> Option<Records> {
+    async fn next_provisional(&mut self) -> Option<Records> {
         let page = provisional::read_after(&self.logs, &self.log, self.seen.as_ref()).await?;
         let bytes = page.rows.iter().map(|(.., encoded)| encoded.len()).sum();
         if is_large(bytes) && self.logs.budget.lacks_room_to_keep() {
             return None;
         }
         let rows = page.rows.into_iter().filter(|(.., encoded)| encoded::is_wanted(self.filter.as_deref(), encoded));
-        let wanted = rows.filter_map(Record::decode).filter(|record| unix_ms_of(record.time) >= since_unix_ms);
-        let mut records = self.charged(wanted.collect(), None);
+        let mut records = self.charged(self.decode_in_time(rows), None);
         records.seen = Some(page.seen.clone());
         self.seen = Some(page.seen);
         Some(records)
+    }
+
+    /// Decodes the records whose times are wanted.
+    fn decode_in_time(&self, rows: impl Iterator<Item = encoded::Row>) -> Vec<Record> {
+        rows.filter_map(Record::decode).filter(|record| self.times.contains(&unix_ms_of(record.time))).collect()
     }
 
     fn charged(&self, records: Vec<Record>, end: Option<u64>) -> Records {

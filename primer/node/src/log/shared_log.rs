@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use parking_lot::Mutex;
 use primer_mesh::log::{
-    LocalLog,
+    LocalLog, encoded,
     query::{Answer, Page, Pull, Span},
     wire::{Bytes, Layout, LogId, Message},
 };
@@ -154,6 +154,17 @@ impl SharedLog {
         Ok(Some(recent.unwrap_or(found).min(found)))
     }
 
+    /// Returns the offset after the last record from before a time that this node has.
+    pub(super) async fn seek_end(self: &Arc<Self>, unix_ms: u64) -> io::Result<Option<u64>> {
+        // Memory comes first, because its records may move to the files in the meantime.
+        let recent = self.state.lock().seek_end(unix_ms);
+        let Some(block) = self.with_files(move |files| Ok(files.seek_last_before(unix_ms))).await? else {
+            return Ok(recent);
+        };
+        let found = self.read(block).await?.and_then(|page| encoded::end_of_time(page.rows(), unix_ms));
+        Ok(recent.max(found).max(Some(block)))
+    }
+
     fn note_files(&self, history: &History) {
         let held = history.held().iter().map(|(first, last)| Span { first, end: last.saturating_add(1) }).collect();
         let mut state = self.state.lock();
@@ -165,7 +176,7 @@ impl SharedLog {
 
 /// Returns a page in the form in which the files take it.
 pub(super) fn block_of(page: &Page) -> Block {
-    let first_unix_ms = page.unix_ms.first().copied().unwrap_or(0);
+    let earliest_unix_ms = page.clone().rows().map(|row| encoded::time_of(&row)).min().unwrap_or(0);
     let last_unix_ms = page.unix_ms.last().copied().unwrap_or(0);
-    Block { offsets: page.first..page.end(), first_unix_ms, last_unix_ms, body: page.encode_to_vec() }
+    Block { offsets: page.first..page.end(), earliest_unix_ms, last_unix_ms, body: page.encode_to_vec() }
 }

@@ -48,6 +48,10 @@ pub struct LogRecords {
     pub next: u64,
     /// Offset of the end of the range.
     pub end: u64,
+    /// Start of the time range in milliseconds since 1970, if there is one. Pass it on with the next page.
+    pub since_unix_ms: Option<u64>,
+    /// Exclusive end of the time range in milliseconds since 1970, if there is one. Pass it on with the next page.
+    pub until_unix_ms: Option<u64>,
     /// Number of records in a gap that the page has crossed.
     pub skipped: Option<u64>,
     /// Number of records that the caller may not read.

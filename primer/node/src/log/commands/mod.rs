@@ -204,17 +204,13 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandConte
     let log = filtered(&host, &request.name, request.topic.as_deref())?;
     let from = request.from.map_or(Ok(Start::Earliest), |from| from.start("from"))?;
     let to = request.to.map_or(Ok(Start::Latest), |to| to.start("to"))?;
+    let since_unix_ms = log.logs().time_of(from).or(request.since_unix_ms);
+    let until_unix_ms = log.logs().time_of(to).or(request.until_unix_ms);
     let mut shown = Shown::new(request.max, request.payload_max, context)?;
     let token = request.provisional;
     let log = &if token.is_some() { log.provisional() } else { log };
     let shared = log.logs().find(log.name()).await?;
-    let mut seen = match token.as_deref() {
-        None | Some("earliest") => None,
-        Some("latest") => provisional::all_so_far(log.logs(), &shared),
-        Some(token) => {
-            Some(SeenRecords::from_token(token).ok_or("`provisional` is earliest, latest, or as in the last page")?)
-        }
-    };
+    let mut seen = seen_records(token.as_deref(), || provisional::all_so_far(log.logs(), &shared))?;
     let at = |offset| Bookmark::at(Start::Offset(offset));
     if request.last && log.filter.is_some() {
         return Err("`last` and `topic` do not go together: give `from` an age, such as 1h".into());
@@ -230,7 +226,8 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandConte
     }
     // A reader without an end keeps its place before records that are out of reach, and gets them when they return.
     let follows = request.wait && to == Start::Latest;
-    let mut reader = Reader::new(log, at(next), seen.clone(), (!follows).then_some(end));
+    let times = since_unix_ms.unwrap_or(0)..until_unix_ms.unwrap_or(u64::MAX);
+    let mut reader = Reader::new(log, at(next), seen.clone(), (!follows).then_some(end), times);
     let mut skipped = None;
     let mut deadline = Instant::now() + if follows { BEAT } else { SEARCH };
     while shown.page.items.len() < shown.records_max && Instant::now() < deadline {
@@ -262,7 +259,29 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandConte
     let has_provisional = shared.state.lock().is_provisional(log.logs().clock.now_ms());
     let provisional = token.map(|_| seen.as_ref().map_or_else(|| "earliest".to_owned(), SeenRecords::to_token));
     let Shown { page, hidden, .. } = shown;
-    Ok(LogRecords { name: request.name, records: page.items, next, end, skipped, hidden, has_provisional, provisional })
+    Ok(LogRecords {
+        name: request.name,
+        records: page.items,
+        next,
+        end,
+        since_unix_ms,
+        until_unix_ms,
+        skipped,
+        hidden,
+        has_provisional,
+        provisional,
+    })
+}
+
+/// Parses the `provisional` token of a request into the provisional records that the caller has seen.
+fn seen_records(token: Option<&str>, all_so_far: impl FnOnce() -> Option<SeenRecords>) -> Outcome<Option<SeenRecords>> {
+    match token {
+        None | Some("earliest") => Ok(None),
+        Some("latest") => Ok(all_so_far()),
+        Some(token) => SeenRecords::from_token(token)
+            .map(Some)
+            .ok_or_else(|| "`provisional` is earliest, latest, or as in the last page".into()),
+    }
 }
 
 async fn read_last(host: Handle<LogHost>, request: ReadLastRecords, context: CommandContext) -> Outcome<LastRecords> {

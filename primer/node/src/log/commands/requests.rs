@@ -120,6 +120,10 @@ pub struct ReadRecords {
     pub from: Option<LogPosition>,
     /// End of the range: the end of the log by default.
     pub to: Option<LogPosition>,
+    /// `since_unix_ms` of the previous page, which keeps a time range in effect when `from` is an offset.
+    pub since_unix_ms: Option<u64>,
+    /// `until_unix_ms` of the previous page, which keeps a time range in effect when `to` is an offset.
+    pub until_unix_ms: Option<u64>,
     /// Number of records, 1 to 1,000: 20 by default.
     pub max: Option<usize>,
     /// Bytes at which payloads are cut.
