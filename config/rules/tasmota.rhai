@@ -55,8 +55,7 @@ rule("tasmota-state", "tele/+/STATE", |msg| {
     }
     for path in ["Dimmer", "Wifi.RSSI", "Wifi.Signal"] {
         let part = get(value, path, ());
-        path.replace(".", "/");
-        if is_number(part) { publish(base + path.to_lower(), to_json(part)); }
+        if is_number(part) { publish(base + path.replace(".", "/").to_lower(), to_json(part)); }
     }
     ok
 });

@@ -7,12 +7,14 @@ use rhai::{Dynamic, EvalAltResult, NativeCallContext, Position, Scope};
 
 use crate::{
     failure::{FailureReason, Fault, MEMORY_ADVICE},
+    fields::FieldWatch,
     limits::{Limits, OUTPUT_BYTES},
     memory_usage::{self, Footprint, Weighed},
     message::{Msg, Origin, Stage},
     meter,
     output::{Output, Target},
     state::RuleState,
+    unused_results::UnusedResults,
 };
 
 /// Maximum number of variables that closures capture in one call. Each variable is kept until the call ends.
@@ -44,6 +46,10 @@ pub(crate) struct CallState {
     pub(crate) failed: Option<(Fault, Position)>,
     /// True if the state has refused a value. The script may catch that error, and go on.
     pub(crate) found_state_full: bool,
+    pub(crate) fields: Arc<FieldWatch>,
+    pub(crate) unused_results: Arc<UnusedResults>,
+    /// True once `fields` has seen the payload of this call.
+    is_payload_observed: bool,
     memory_left: usize,
     variables_max: usize,
     memory_max: usize,
@@ -69,6 +75,9 @@ impl CallState {
             outputs: Vec::new(),
             failed: None,
             found_state_full: false,
+            fields: Arc::default(),
+            unused_results: Arc::default(),
+            is_payload_observed: false,
             memory_left: 0,
             variables_max: 0,
             memory_max: 0,
@@ -86,6 +95,7 @@ impl CallState {
         self.outputs.clear();
         self.failed = None;
         self.found_state_full = false;
+        self.is_payload_observed = false;
         self.memory_left = limits.memory_bytes;
         self.variables_max = limits.variables;
         self.memory_max = limits.memory_bytes;
@@ -242,4 +252,31 @@ pub(crate) fn charge(ctx: &NativeCallContext<'_>, bytes: usize) -> Result<(), Bo
         Some(_) => with_call(ctx, |call| call.charge(bytes, ctx.call_position()))?,
         None => Ok(()),
     }
+}
+
+/// Checks a decoded payload for the fields that the rule reads. Only the first payload of each call counts, because a
+/// script may decode it again for every access.
+pub(crate) fn observe_payload(ctx: &NativeCallContext<'_>, payload: &Dynamic) {
+    // There is no call while a file is being loaded.
+    let _ = with_call(ctx, |call| {
+        if !std::mem::replace(&mut call.is_payload_observed, true) {
+            call.fields.observe(payload);
+        }
+    });
+}
+
+/// Tag of the engine while it runs the top level of a file, in place of a [`CallHandle`].
+#[derive(Debug, Clone)]
+pub(crate) struct Loading {
+    /// Collects the rules that the file declares. Its type belongs to a higher layer.
+    pub(crate) collector: Dynamic,
+    pub(crate) unused_results: Arc<UnusedResults>,
+}
+
+/// Fails if the script ignores the result of the running string function.
+pub(crate) fn check_used(ctx: &NativeCallContext<'_>) -> Result<(), Box<EvalAltResult>> {
+    let position = ctx.call_position();
+    let in_call = || ctx.tag()?.read_lock::<CallHandle>()?.0.try_lock()?.unused_results.error_at(position);
+    let at_load = || ctx.tag()?.read_lock::<Loading>()?.unused_results.error_at(position);
+    in_call().or_else(at_load).map_or(Ok(()), |error| Err(error.into()))
 }

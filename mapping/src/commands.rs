@@ -17,7 +17,7 @@ primer::internal::commands! {
     Changes "removeScript": RemoveScript => Empty;
     Reads "dryRun": TryScript => Difference;
     Reads "listFunctions": ListFunctions => FunctionList;
-    Reads "listResting": ListResting => Resting;
+    Reads "listProblems": ListProblems => RuleProblems;
     Changes "reload": Reload => ReloadReport;
     Reads "stats": GetStats => StatusByRule;
     Reads "history": GetHistory => RuleHistory;
@@ -39,8 +39,8 @@ primer::internal::requests! {
     RemoveScript { name: String }
     /// Lists the functions that scripts can call.
     ListFunctions {}
-    /// Lists the rules that rest at this node.
-    ListResting {}
+    /// Lists the problems of rules at this node that raise an alarm.
+    ListProblems {}
     /// Reads the directory now.
     Reload {}
     /// Returns the figures of all rules or of one `rule`, in the cluster or at one `node`.
@@ -154,6 +154,9 @@ pub struct RuleStatus {
     pub stats: RuleStats,
     /// Last failure at one of the nodes. Missing for viewers, because a failure can quote a payload.
     pub last_failure: Option<String>,
+    /// Fields that the rule reads, and that no payload has had since the script was loaded. Empty for viewers.
+    #[serde(default)]
+    pub missing_fields: Vec<crate::fields::MissingField>,
 }
 
 /// Figures of rules.
@@ -225,11 +228,13 @@ pub struct RolledBack {
     pub version: u32,
 }
 
-/// Rules that rest.
+/// Problems of rules that raise an alarm.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Resting {
-    /// Identifiers.
-    pub rules: Vec<String>,
+pub struct RuleProblems {
+    /// Identifiers of the rules that rest.
+    pub resting: Vec<String>,
+    /// Description of each field name that is probably misspelled.
+    pub misspelled_fields: Vec<String>,
 }
 
 /// Result of reading the directory.

@@ -7,6 +7,7 @@ use primer_core::address::QUEUE;
 use rhai::{Dynamic, EvalAltResult, FnPtr, Map, Module, NativeCallContext, Position, Shared};
 
 use crate::{
+    call::Loading,
     duration::{self, shown},
     limits::RULES_PER_FILE_MAX,
     silence::Silence,
@@ -28,7 +29,7 @@ pub(crate) struct Declared {
     pub(crate) at: Position,
 }
 
-/// Rules declared so far by the file that is being loaded. The engine holds the collector as its tag.
+/// Rules declared so far by the file that is being loaded. The engine holds the collector in its tag.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Collector(pub(crate) Arc<Mutex<Vec<Declared>>>);
 
@@ -134,7 +135,7 @@ fn declare(
     silence: Option<Silence>,
     function: FnPtr,
 ) -> Result<(), Box<EvalAltResult>> {
-    let collector = ctx.tag().and_then(Dynamic::read_lock::<Collector>);
+    let collector = ctx.tag().and_then(|tag| tag.read_lock::<Loading>()?.collector.clone().try_cast::<Collector>());
     let collector = collector.ok_or("rule() is for the file itself: a rule cannot make rules")?;
     let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if id.is_empty() || id.len() > ID_BYTES_MAX || !id.chars().all(is_valid) {

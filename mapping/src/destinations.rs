@@ -94,6 +94,18 @@ pub(crate) fn only(ast: &AST, function: &str, parameters: usize) -> AST {
     one
 }
 
+/// Returns the statements of a function, which Rhai only exposes to a walk.
+pub(crate) fn body(ast: &AST, function: &str, parameters: usize) -> Vec<Stmt> {
+    let mut body = Vec::new();
+    only(ast, function, parameters).walk(&mut |path| {
+        if let [ASTNode::Stmt(statement)] = path {
+            body.push((*statement).clone());
+        }
+        true
+    });
+    body
+}
+
 impl Doing {
     fn see(&mut self, path: &[ASTNode<'_>]) {
         match path.last() {

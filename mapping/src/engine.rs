@@ -4,11 +4,12 @@
 //! registered last and may replace the functions registered here, but not the limits.
 
 use std::{
+    any::TypeId,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use rhai::{Dynamic, Engine, EvalAltResult, EvalContext, module_resolvers::DummyModuleResolver};
+use rhai::{Dynamic, Engine, EvalAltResult, EvalContext, ImmutableString, module_resolvers::DummyModuleResolver};
 
 use crate::{
     builtins::{Outcome, SECTIONS},
@@ -43,6 +44,8 @@ pub(crate) struct Engines {
 #[derive(Debug, Default)]
 pub(crate) struct Catalogue {
     pub(crate) functions: BTreeMap<String, BTreeSet<usize>>,
+    /// Names of the functions that accept something other than a string or a character as their first argument.
+    for_other_types: BTreeSet<String>,
 }
 
 impl Engines {
@@ -62,17 +65,26 @@ impl Engines {
 
 impl Catalogue {
     fn of(engine: &Engine) -> Self {
-        let mut functions: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
-        let infos = engine.collect_fn_metadata(
-            None,
-            |info| Some((info.namespace.to_string(), info.metadata.name.to_string(), info.metadata.num_params)),
-            true,
-        );
-        for (namespace, name, arguments) in infos {
-            let name = if namespace.is_empty() { name } else { format!("{namespace}::{name}") };
-            functions.entry(name).or_default().insert(arguments);
+        let mut catalogue = Self::default();
+        let infos =
+            engine.collect_fn_metadata(None, |info| Some((info.namespace.to_string(), info.metadata.clone())), true);
+        for (namespace, metadata) in infos {
+            let name = if namespace.is_empty() {
+                metadata.name.to_string()
+            } else {
+                format!("{namespace}::{}", metadata.name)
+            };
+            let strings = [TypeId::of::<ImmutableString>(), TypeId::of::<char>()];
+            if !metadata.param_types.first().is_some_and(|first| strings.contains(first)) {
+                catalogue.for_other_types.insert(name.clone());
+            }
+            catalogue.functions.entry(name).or_default().insert(metadata.num_params);
         }
-        Self { functions }
+        catalogue
+    }
+
+    pub(crate) fn is_only_for_strings(&self, function: &str) -> bool {
+        !self.for_other_types.contains(function)
     }
 }
 

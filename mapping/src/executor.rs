@@ -15,12 +15,14 @@ use crate::{
     builtins::Outcome,
     call::{CallHandle, CallState},
     failure::{Failure, FailureReason, Fault},
+    fields::{FieldWatch, MissingField},
     limits::Limits,
     message::{Msg, Stage},
     meter,
     output::{Output, Verdict},
     shard::{SHARDS, shard},
     state::{RuleState, StateChange},
+    unused_results::UnusedResults,
 };
 
 /// Maximum length of a variable's value in a trace, in bytes.
@@ -88,6 +90,8 @@ pub(crate) struct Function {
     /// Variables of the file captured by the function: copied when the file was loaded, and constant.
     pub(crate) captured: Vec<(String, Dynamic)>,
     pub(crate) body: Vec<Stmt>,
+    pub(crate) fields: Arc<FieldWatch>,
+    pub(crate) unused_results: Arc<UnusedResults>,
     /// Functions of the rule's file.
     pub(crate) library: Shared<Module>,
     /// Constants of the rule's file, in the form that Rhai keeps for `global::`.
@@ -109,8 +113,11 @@ struct CallContext {
 }
 
 impl CallContext {
-    fn new() -> Self {
-        let call = Arc::new(Mutex::new(CallState::idle()));
+    fn new(function: &Function) -> Self {
+        let mut call = CallState::idle();
+        call.fields = Arc::clone(&function.fields);
+        call.unused_results = Arc::clone(&function.unused_results);
+        let call = Arc::new(Mutex::new(call));
         let tag = Dynamic::from(CallHandle(Arc::clone(&call)));
         Self { scope: Scope::new(), caches: Caches::new(), call, tag }
     }
@@ -141,6 +148,10 @@ impl Executor {
         &self.limits
     }
 
+    pub(crate) fn missing_fields(&self) -> Vec<MissingField> {
+        self.function.fields.missing()
+    }
+
     /// Calls the function of a rule with a message; see [`Rule::call`](crate::Rule::call).
     pub(crate) fn call(&self, message: &Msg, state: &mut RuleState, how: CallOptions) -> CallResult {
         let failed = |failure, ran: Option<Ran>| {
@@ -155,7 +166,7 @@ impl Executor {
             let text = format!("the message has gone through {} rules", origin.hops);
             return failed(Failure::new(FailureReason::Hops, Position::NONE, text), None);
         }
-        let mut context = self.contexts[shard()].lock().pop().unwrap_or_else(CallContext::new);
+        let mut context = self.contexts[shard()].lock().pop().unwrap_or_else(|| CallContext::new(&self.function));
         state.begin_for(origin.user.as_deref());
         {
             let mut call = context.call.lock();

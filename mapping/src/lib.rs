@@ -15,6 +15,7 @@ mod duration;
 mod engine;
 mod executor;
 mod failure;
+mod fields;
 mod file_stamp;
 mod functions;
 mod host;
@@ -42,6 +43,7 @@ mod testing;
 #[cfg(test)]
 mod tests;
 mod timer;
+mod unused_results;
 mod values;
 
 pub use rhai;
@@ -49,6 +51,7 @@ pub use rhai;
 pub use self::{
     executor::{CallOptions, CallResult, Trace},
     failure::{Failure, FailureReason},
+    fields::MissingField,
     host::Host,
     limits::{Limits, RULES_PER_FILE_MAX, SCRIPT_BYTES_MAX},
     load_error::{LoadError, LoadErrors},

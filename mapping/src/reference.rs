@@ -41,6 +41,9 @@ closures, and its functions for texts, arrays, maps, blobs and numbers. `eval`, 
 Rules can read the variables that the file defines outside of rules, but cannot change them; `state` keeps data between
 messages. A named function (`fn`) can use only its own variables, and constants of the file as `global::NAME`.
 
+Unlike in plain Rhai, functions never modify a string: `trim`, `replace` and the others return a new one, and ignoring
+that result is an error. Functions that rearrange an array or a map in place, such as `sort`, also return it.
+
 A duration is a number of milliseconds, or a text such as `\"500ms\"`, `\"5s\"`, `\"2m\"`, `\"1h\"`, `\"3d\"`.
 ";
 
@@ -165,8 +168,13 @@ fn collect(path: &str, module: &Value, all: &mut Vec<(String, String)>) {
     let functions: Vec<&Value> = module["functions"].as_array().into_iter().flatten().collect();
     let setters: BTreeSet<&str> =
         functions.iter().filter_map(|function| function["name"].as_str()?.strip_prefix("set$")).collect();
+    let is_documented = |function: &Value| function["docComments"][0].is_string();
     for function in &functions {
         let name = function["name"].as_str().unwrap_or_default();
+        // One overload describes the others.
+        if !is_documented(function) && functions.iter().any(|other| other["name"] == name && is_documented(other)) {
+            continue;
+        }
         let is_plain = name.starts_with("get$") || rhai::is_valid_identifier(name);
         if is_plain && !matches!(name, "to_string" | "to_debug") {
             let is_settable = name.strip_prefix("get$").is_some_and(|name| setters.contains(name));

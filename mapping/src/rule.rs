@@ -6,6 +6,7 @@ use primer_core::topic;
 
 use crate::{
     executor::{CallOptions, CallResult, Executor},
+    fields::MissingField,
     limits::Limits,
     message::{Content, Msg, Origin, Stage},
     options::{Delivery, RuleOptions},
@@ -82,6 +83,12 @@ impl Rule {
     #[must_use]
     pub fn uses_state(&self) -> bool {
         self.uses_state
+    }
+
+    /// Returns the payload fields that the rule reads, and that no message has had since the rule was loaded.
+    #[must_use]
+    pub fn missing_fields(&self) -> Vec<MissingField> {
+        self.executor.missing_fields()
     }
 
     /// Returns true if the message matches the rule's source: by its topic, or by its queue.

@@ -7,14 +7,16 @@ use std::{
     sync::Arc,
 };
 
-use rhai::{AST, ASTNode, Array, Caches, Dynamic, Engine, EvalAltResult, FnPtr, Map, ParseError, Position, Scope};
+use rhai::{AST, Array, Caches, Dynamic, Engine, EvalAltResult, FnPtr, Map, ParseError, Position, Scope};
 use tokio::time::Instant;
 
 use crate::{
+    call::Loading,
     declaration::{Collector, Declared},
     destinations::{self, Destination, Edges},
     executor::{Constants, Executor, Function},
     failure::Failure,
+    fields::FieldWatch,
     host::Host,
     limits::{ERRORS_PER_FILE_MAX, LOAD_TIMEOUT, Limits, SCRIPT_BYTES_MAX},
     load_error::LoadError,
@@ -22,6 +24,7 @@ use crate::{
     meter, name_check,
     options::{OnError, RuleOptions},
     rule::Rule,
+    unused_results::UnusedResults,
 };
 
 /// Maximum nesting depth of values in captured variables.
@@ -32,6 +35,14 @@ pub(crate) struct Compiled {
     pub(crate) rule: Rule,
     pub(crate) places: BTreeSet<Destination>,
     pub(crate) at: Position,
+}
+
+/// Parts of a loaded file that all its rules share.
+struct Script<'a> {
+    ast: &'a AST,
+    file: Arc<str>,
+    constants: Option<Constants>,
+    unused_results: Arc<UnusedResults>,
 }
 
 /// Compiles a file.
@@ -48,18 +59,21 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
     let engine = &engines.group;
     let mut ast = engine.compile(text).map_err(|wrong| vec![error(wrong.position(), parse_text(&wrong))])?;
     ast.set_source(file);
-    let unknown = name_check::unknown(&ast, engine, &engines.catalogue);
-    if !unknown.is_empty() {
-        return Err(unknown.into_iter().take(ERRORS_PER_FILE_MAX).map(|(at, text)| error(at, text)).collect());
+    let unused_results = Arc::new(UnusedResults::of(&ast));
+    let mut mistakes = name_check::unknown(&ast, engine, &engines.catalogue);
+    mistakes.extend(unused_results.errors(|name| engines.catalogue.is_only_for_strings(name)));
+    if !mistakes.is_empty() {
+        return Err(mistakes.into_iter().take(ERRORS_PER_FILE_MAX).map(|(at, text)| error(at, text)).collect());
     }
-    let (declared, constants) = evaluate(engine, &ast).map_err(|(at, message)| vec![error(at, message)])?;
+    let (declared, constants) =
+        evaluate(engine, &ast, &unused_results).map_err(|(at, message)| vec![error(at, message)])?;
     let edges = Edges::of(&ast);
-    let file_name: Arc<str> = file.into();
+    let script = Script { ast: &ast, file: file.into(), constants, unused_results };
     let mut compiled = Vec::new();
     let mut errors = Vec::new();
     for one in declared {
         let at = one.at;
-        match rule(host, &ast, &file_name, constants.as_ref(), one) {
+        match rule(host, &script, one) {
             Ok((rule, function)) => compiled.push(Compiled { places: edges.places(&function), rule, at }),
             Err(message) => errors.push(error(at, message)),
         }
@@ -72,12 +86,15 @@ type Evaluated = (Vec<Declared>, Option<Constants>);
 
 /// Evaluates a file. Returns the declared rules and the constants of the file.
 #[expect(deprecated, reason = "it is the way that leaves the constants of the file at hand")]
-fn evaluate(engine: &Engine, ast: &AST) -> Result<Evaluated, (Position, String)> {
+fn evaluate(engine: &Engine, ast: &AST, unused_results: &Arc<UnusedResults>) -> Result<Evaluated, (Position, String)> {
     let collector = Collector::default();
     let mut global = engine.new_global_runtime_state();
     global.lib.push(ast.shared_lib().clone());
     global.source = ast.source().map(Into::into);
-    global.tag = Dynamic::from(collector.clone());
+    global.tag = Dynamic::from(Loading {
+        collector: Dynamic::from(collector.clone()),
+        unused_results: Arc::clone(unused_results),
+    });
     let mut scope = Scope::new();
     let guard = meter::enter(LOAD_TIMEOUT, Limits::QUEUED.memory_bytes, Instant::now());
     let ended = catch_unwind(AssertUnwindSafe(|| {
@@ -119,13 +136,8 @@ fn parse_text(error: &ParseError) -> String {
 }
 
 /// Creates a rule from its declaration. Returns the rule and the name of its function.
-fn rule(
-    host: &Host,
-    ast: &AST,
-    file: &Arc<str>,
-    constants: Option<&Constants>,
-    declared: Declared,
-) -> Result<(Rule, String), String> {
+fn rule(host: &Host, script: &Script<'_>, declared: Declared) -> Result<(Rule, String), String> {
+    let Script { ast, file, .. } = script;
     let Declared { id, source, options, silence, function, at } = declared;
     let options = match options {
         None => Ok(RuleOptions::of_stage(Stage::Queued)),
@@ -141,7 +153,7 @@ fn rule(
     let limits = host.limits_of(options.stage);
     let limits = Limits { timeout: options.timeout.unwrap_or(limits.timeout), ..limits.clone() };
     let name = function.fn_name().to_owned();
-    let function = taken(ast, file, constants, &function).map_err(|error| format!("rule {id:?}: {error}"))?;
+    let function = taken(script, &id, &function).map_err(|error| format!("rule {id:?}: {error}"))?;
     let engine = Arc::clone(host.engines().of(options.stage));
     let rule = Rule {
         id: id.into(),
@@ -157,8 +169,9 @@ fn rule(
     Ok((rule, name))
 }
 
-/// Extracts a function from the script.
-fn taken(ast: &AST, file: &Arc<str>, constants: Option<&Constants>, pointer: &FnPtr) -> Result<Function, String> {
+/// Extracts the function of the rule `id` from the script.
+fn taken(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<Function, String> {
+    let Script { ast, file, constants, unused_results } = script;
     let captured = pointer.curry();
     let wanted = captured.len() + 1;
     let counts: Vec<usize> =
@@ -175,22 +188,17 @@ fn taken(ast: &AST, file: &Arc<str>, constants: Option<&Constants>, pointer: &Fn
             }
         });
     };
-    let mut body = Vec::new();
-    destinations::only(ast, pointer.fn_name(), wanted).walk(&mut |path| {
-        if let [ASTNode::Stmt(statement)] = path {
-            body.push((*statement).clone());
-        }
-        true
-    });
     let names = found.params.iter().map(|name| (*name).to_owned());
     let captured =
         names.zip(captured).map(|(name, value)| Ok((name, sealed(value, 0)?))).collect::<Result<_, String>>()?;
     Ok(Function {
         parameter: found.params[wanted - 1].to_owned(),
         captured,
-        body,
+        body: destinations::body(ast, pointer.fn_name(), wanted),
+        fields: Arc::new(FieldWatch::new(id, ast, pointer.fn_name(), wanted)),
+        unused_results: Arc::clone(unused_results),
         library: ast.shared_lib().clone(),
-        constants: constants.cloned(),
+        constants: constants.clone(),
         source: file.as_ref().into(),
     })
 }

@@ -2,7 +2,9 @@
 
 mod actions;
 mod everyday;
+mod fields;
 mod hostile;
+mod in_place;
 mod load;
 mod message;
 mod silence;

@@ -213,6 +213,12 @@ pub(crate) mod output_functions {
             call.output(Target::Queue(format!("{LOG}{log}")), message, ctx.call_position()).map(|_| ())
         })?
     }
+
+    // Without this overload, Rhai's own would silently append the bytes to the name of the log.
+    #[rhai_fn(name = "append", return_raw)]
+    pub fn append_blob(ctx: NativeCallContext, log: ImmutableString, bytes: rhai::Blob) -> Fallible<()> {
+        append(ctx, log, bytes.into())
+    }
 }
 
 #[export_module]

@@ -9,7 +9,7 @@ use primer_core::{
 use rhai::{Array, Blob, Dynamic, EvalAltResult, ImmutableString, Map, plugin::*};
 
 use crate::{
-    call::charge,
+    call::{charge, observe_payload},
     duration::{self, shown},
     message::{Content, Msg, Origin},
     values,
@@ -133,6 +133,24 @@ fn level_range(topic: &str, index: i64) -> Option<std::ops::Range<usize>> {
     let level = topic.split('/').nth(at)?;
     let start = level.as_ptr() as usize - topic.as_ptr() as usize;
     Some(start..start + level.len())
+}
+
+/// Replaces the payload, unless `encoded` is merely another spelling of its value.
+///
+/// Rhai writes a property back after most method calls on it, even after `msg.json.keys()`. That must not reorder keys
+/// or reformat numbers in a payload that the script has only read.
+fn set_encoded(
+    ctx: &NativeCallContext<'_>,
+    msg: &mut Msg,
+    encoded: Vec<u8>,
+    encode_again: impl FnOnce(&[u8]) -> Option<Vec<u8>>,
+) -> Result<(), Box<EvalAltResult>> {
+    let payload = &msg.content().payload;
+    charge(ctx, encoded.len() + payload.len())?;
+    if encode_again(payload).as_ref() != Some(&encoded) {
+        msg.content_mut().payload = encoded.into();
+    }
+    Ok(())
 }
 
 #[export_module]
@@ -259,7 +277,9 @@ pub(crate) mod message_functions {
     pub fn json(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<Dynamic> {
         let payload = &msg.content().payload;
         charge(&ctx, payload.len())?;
-        values::from_json(payload).map_err(|error| format!("the payload is {error}").into())
+        values::from_json(payload)
+            .inspect(|value| observe_payload(&ctx, value))
+            .map_err(|error| format!("the payload is {error}").into())
     }
 
     /// Returns the payload parsed as JSON, or `default` if it is not valid JSON.
@@ -267,15 +287,13 @@ pub(crate) mod message_functions {
     pub fn json_or(ctx: NativeCallContext, msg: &mut Msg, default: Dynamic) -> Fallible<Dynamic> {
         let payload = &msg.content().payload;
         charge(&ctx, payload.len())?;
-        Ok(values::from_json(payload).unwrap_or(default))
+        Ok(values::from_json(payload).inspect(|value| observe_payload(&ctx, value)).unwrap_or(default))
     }
 
     #[rhai_fn(set = "json", return_raw)]
     pub fn set_json(ctx: NativeCallContext, msg: &mut Msg, value: Dynamic) -> Fallible<()> {
         let json = values::to_json(&value).map_err(|error| format!("as JSON: {error}"))?;
-        charge(&ctx, json.len())?;
-        msg.content_mut().payload = json.into();
-        Ok(())
+        set_encoded(&ctx, msg, json, |payload| values::to_json(&values::from_json(payload).ok()?).ok())
     }
 
     /// Payload decoded from CBOR. Invalid CBOR is an error. Can be set, also by field.
@@ -283,15 +301,15 @@ pub(crate) mod message_functions {
     pub fn cbor(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<Dynamic> {
         let payload = &msg.content().payload;
         charge(&ctx, payload.len())?;
-        values::from_cbor(payload).map_err(|error| format!("the payload is {error}").into())
+        values::from_cbor(payload)
+            .inspect(|value| observe_payload(&ctx, value))
+            .map_err(|error| format!("the payload is {error}").into())
     }
 
     #[rhai_fn(set = "cbor", return_raw)]
     pub fn set_cbor(ctx: NativeCallContext, msg: &mut Msg, value: Dynamic) -> Fallible<()> {
         let cbor = values::to_cbor(&value).map_err(|error| format!("as CBOR: {error}"))?;
-        charge(&ctx, cbor.len())?;
-        msg.content_mut().payload = cbor.into();
-        Ok(())
+        set_encoded(&ctx, msg, cbor, |payload| values::to_cbor(&values::from_cbor(payload).ok()?).ok())
     }
 
     /// Size of the payload in bytes.

@@ -102,9 +102,9 @@ impl DryRunStats {
         sum as f64 / (self.calls.max(1)) as f64
     }
 
-    /// Returns the statistics as JSON.
+    /// Returns the statistics of a rule as JSON.
     #[must_use]
-    pub fn to_json(&self) -> Value {
+    pub fn to_json(&self, rule: &crate::Rule) -> Value {
         let failures = self.failures.iter().map(|(reason, (count, first, topic))| {
             let first = format!("{first} (a message of {topic})");
             ((*reason).to_owned(), json!({"count": count, "first": first}))
@@ -116,6 +116,7 @@ impl DryRunStats {
             "changed": self.changed,
             "verdicts": self.verdicts,
             "failures": failures.collect::<Map<String, Value>>(),
+            "missing_fields": rule.missing_fields(),
             "outputs": self.outputs,
             "destinations": self.destinations,
             "destinations_left_out": self.destinations_left_out,

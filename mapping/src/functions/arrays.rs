@@ -1,9 +1,12 @@
 //! Replacements for Rhai's array functions that compare elements or call other functions. Their results count towards
 //! the limits while they grow, and exceeding a limit in a called function ends them.
+//!
+//! Functions that rearrange an array or a blob in place also return it, as in JavaScript. Rhai's return nothing, so
+//! `values.sort() == [1, 2]` would silently be false.
 
 use std::cmp::Ordering;
 
-use rhai::{Array, Dynamic, EvalAltResult, FnPtr, INT, Module, NativeCallContext, plugin::*};
+use rhai::{Array, Blob, Dynamic, EvalAltResult, FnPtr, INT, Module, NativeCallContext, plugin::*};
 
 use super::{Outcome, SIZE_A_LOOK, failed, shown};
 use crate::{call::charge, memory_usage, meter, values};
@@ -95,6 +98,29 @@ fn sorted(mut items: Array, compare: &mut impl FnMut(&Dynamic, &Dynamic) -> Outc
     Ok(all)
 }
 
+fn dedup_with(array: &mut Array, is_repeat: impl Fn(&Dynamic, &Dynamic) -> Outcome<bool>) -> Outcome<Array> {
+    let mut check = DeadlineCheck(0);
+    let mut kept = Array::with_capacity(array.len());
+    for item in array.iter() {
+        check.go(0)?;
+        if !kept.last().map_or(Ok(false), |last| is_repeat(last, item))? {
+            kept.push(item.clone());
+        }
+    }
+    array.clone_from(&kept);
+    Ok(kept)
+}
+
+fn keep_first<T: Clone>(items: &mut Vec<T>, len: INT) -> Vec<T> {
+    items.truncate(usize::try_from(len.max(0)).unwrap_or(usize::MAX));
+    items.clone()
+}
+
+fn keep_last<T: Clone>(items: &mut Vec<T>, len: INT) -> Vec<T> {
+    items.drain(..items.len().saturating_sub(usize::try_from(len.max(0)).unwrap_or(usize::MAX)));
+    items.clone()
+}
+
 #[export_module]
 #[expect(
     unreachable_pub,
@@ -173,43 +199,72 @@ mod array_functions {
         Ok(order(ctx, array)?.into_iter().rev().collect())
     }
 
-    /// Sorts numbers or texts in place, in ascending order.
+    /// Sorts numbers or texts in place, in ascending order, and returns the array.
     #[rhai_fn(return_raw)]
-    pub fn sort(ctx: NativeCallContext, array: &mut Array) -> Outcome<()> {
+    pub fn sort(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
         *array = order(ctx, array)?;
-        Ok(())
+        Ok(array.clone())
     }
 
-    /// Sorts numbers or texts in place, in descending order.
+    /// Sorts numbers or texts in place, in descending order, and returns the array.
     #[rhai_fn(return_raw)]
-    pub fn sort_desc(ctx: NativeCallContext, array: &mut Array) -> Outcome<()> {
+    pub fn sort_desc(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
         *array = order_desc(ctx, array)?;
-        Ok(())
+        Ok(array.clone())
     }
 
-    /// Sorts the array in place with a function that compares two elements. The function returns a number below, equal
-    /// to or above 0, or `true` if the first element comes first.
+    /// Sorts the array in place with a function that compares two elements, and returns the array. The function returns
+    /// a number below, equal to or above 0, or `true` if the first element comes first.
     #[rhai_fn(name = "sort", name = "sort_by", return_raw)]
-    pub fn sort_by(ctx: NativeCallContext, array: &mut Array, comparer: FnPtr) -> Outcome<()> {
+    pub fn sort_by(ctx: NativeCallContext, array: &mut Array, comparer: FnPtr) -> Outcome<Array> {
         *array = sorted(array.clone(), &mut |one, other| compared(&ctx, &comparer, one, other))?;
-        Ok(())
+        Ok(array.clone())
     }
 
-    /// Removes repeated elements in place. The function compares an element with the next, and returns `true` if the
-    /// next is to be removed.
+    /// Reverses an array or a blob in place, and returns it.
+    pub fn reverse(array: &mut Array) -> Array {
+        array.reverse();
+        array.clone()
+    }
+
+    #[rhai_fn(name = "reverse")]
+    pub fn reverse_blob(blob: &mut Blob) -> Blob {
+        blob.reverse();
+        blob.clone()
+    }
+
+    /// Keeps the first `len` elements of an array or a blob, and returns it.
+    pub fn truncate(array: &mut Array, len: INT) -> Array {
+        keep_first(array, len)
+    }
+
+    #[rhai_fn(name = "truncate")]
+    pub fn truncate_blob(blob: &mut Blob, len: INT) -> Blob {
+        keep_first(blob, len)
+    }
+
+    /// Keeps the last `len` elements of an array or a blob, and returns it.
+    pub fn chop(array: &mut Array, len: INT) -> Array {
+        keep_last(array, len)
+    }
+
+    #[rhai_fn(name = "chop")]
+    pub fn chop_blob(blob: &mut Blob, len: INT) -> Blob {
+        keep_last(blob, len)
+    }
+
+    /// Removes consecutive equal elements in place, and returns the array.
+    #[rhai_fn(return_raw)]
+    pub fn dedup(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
+        dedup_with(array, |one, other| is_same(&ctx, &mut one.clone(), &mut other.clone()))
+    }
+
+    /// Removes repeated elements in place, and returns the array. The function compares an element with the next, and
+    /// returns `true` if the next is to be removed.
     #[rhai_fn(name = "dedup", return_raw)]
-    pub fn dedup_by(ctx: NativeCallContext, array: &mut Array, comparer: FnPtr) -> Outcome<()> {
-        let mut kept: Array = Array::with_capacity(array.len());
-        for item in array.iter() {
-            let is_same = match kept.last() {
-                Some(last) => comparer.call_raw(&ctx, None, [last.clone(), item.clone()])?.as_bool().unwrap_or(false),
-                None => false,
-            };
-            if !is_same {
-                kept.push(item.clone());
-            }
-        }
-        *array = kept;
-        Ok(())
+    pub fn dedup_by(ctx: NativeCallContext, array: &mut Array, comparer: FnPtr) -> Outcome<Array> {
+        dedup_with(array, |one, other| {
+            Ok(comparer.call_raw(&ctx, None, [one.clone(), other.clone()])?.as_bool().unwrap_or(false))
+        })
     }
 }

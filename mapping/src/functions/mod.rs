@@ -9,6 +9,7 @@ mod binary;
 mod encoding;
 mod formats;
 mod hash;
+mod immutable_strings;
 mod influx;
 mod numbers;
 mod patterns;
@@ -33,11 +34,12 @@ const SIZE_A_LOOK: usize = 16 << 10;
 type Outcome<T> = Result<T, Box<EvalAltResult>>;
 
 /// Returns all function modules with their titles, in the order of the reference.
-pub(crate) fn modules() -> [(&'static str, Module); 11] {
+pub(crate) fn modules() -> [(&'static str, Module); 12] {
     [
         ("JSON and CBOR", formats::module()),
         ("InfluxDB", influx::module()),
         ("Texts", text::module()),
+        ("String functions that differ from plain Rhai", immutable_strings::module()),
         ("Regular expressions", patterns::module()),
         ("Numbers and units", numbers::module()),
         ("Time", time::module()),

@@ -119,12 +119,30 @@ fn merged(ctx: &NativeCallContext, mut base: Map, over: Map, depth: usize) -> Ou
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(
+    unreachable_pub,
+    clippy::unwrap_used,
+    reason = "the macro registers what is public, and takes what it checked"
+)]
 mod structure_functions {
     /// Returns the value at a path, or `default` if there is none: `get(value, "sensors.0.name", "")`. Numbers are
     /// array indexes. Keys that contain a dot cannot be reached.
     pub fn get(value: Dynamic, path: &str, default: Dynamic) -> Dynamic {
         follow(&value, path.split('.')).unwrap_or(default)
+    }
+
+    /// Adds the entries of `other` to the map in place, replacing those with the same key, and returns the map.
+    pub fn mixin(map: &mut Map, other: Map) -> Map {
+        map.extend(other);
+        map.clone()
+    }
+
+    /// Adds the entries of `other` whose keys the map lacks, in place, and returns the map.
+    pub fn fill_with(map: &mut Map, other: Map) -> Map {
+        for (key, value) in other {
+            map.entry(key).or_insert(value);
+        }
+        map.clone()
     }
 
     /// Returns a map without nested maps and arrays. Nested keys and array indexes are joined with `separator`. Empty

@@ -156,7 +156,6 @@ fn more_patterns_than_are_kept_still_match() {
 #[test]
 fn texts_are_padded_and_cut() {
     check(&[
-        (r#"trimmed("  a ")"#, "\"a\""),
         (r#"pad_start("7", 3, "0")"#, "\"007\""),
         (r#"pad_end("ä", 3, "ö")"#, "\"äöö\""),
         (r#"pad_start("7", 3, "00")"#, "!pad_start: \"00\" is to fill the text; one character is needed"),
@@ -266,11 +265,12 @@ fn every_function_has_a_comment() {
     let ours: Vec<_> =
         ours.iter().filter(|(signature, _)| of_rhai.iter().all(|(known, _)| known != signature)).collect();
     assert!(ours.len() > 90, "{}", ours.len());
-    for (signature, function) in ours {
+    for (signature, function) in &ours {
         // Operators have no description, and neither have the overloads for numbers, whose types have no names.
         let is_operator = !signature[1..].starts_with(char::is_alphabetic);
         if !is_operator && !signature.contains("Number") && !signature.contains("(_") {
-            assert!(function["docComments"][0].is_string(), "{signature}");
+            let mut overloads = ours.iter().filter(|(_, other)| other["name"] == function["name"]);
+            assert!(overloads.any(|(_, other)| other["docComments"][0].is_string()), "{signature}");
         }
     }
 }

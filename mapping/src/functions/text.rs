@@ -1,4 +1,4 @@
-//! Script functions for texts, where Rhai has no function, changes the text in place, or checks the size too late.
+//! Script functions for texts, where Rhai has no function or checks the size too late.
 
 use rhai::{Array, Dynamic, INT, ImmutableString, Module, NativeCallContext, plugin::*};
 
@@ -21,36 +21,13 @@ fn filling(ctx: &NativeCallContext, text: &str, characters: INT, fill: &str) -> 
     Ok(std::iter::repeat_n(fill, missing).collect())
 }
 
-/// Replaces parts of a text in place. The length is checked first; Rhai's own function builds the
-/// text before the check.
-fn replaced(ctx: &NativeCallContext, text: &mut ImmutableString, find: &str, with: &str) -> Outcome<()> {
-    if text.is_empty() {
-        return Ok(());
-    }
-    if with.len() > find.len() {
-        let more = text.matches(find).count().saturating_mul(with.len() - find.len());
-        text_fits(ctx, text.len().saturating_add(more))?;
-    }
-    *text = text.replace(find, with).into();
-    Ok(())
-}
-
 fn halves(parts: Option<(&str, &str)>) -> Dynamic {
     parts.map_or(Dynamic::UNIT, |(before, after)| Dynamic::from_array(vec![before.into(), after.into()]))
 }
 
 #[export_module]
-#[expect(
-    unreachable_pub,
-    clippy::unwrap_used,
-    reason = "the macro registers what is public, and takes what it checked"
-)]
+#[expect(unreachable_pub, reason = "the macro registers what is public")]
 mod text_functions {
-    /// Returns the text without leading and trailing white space. (`trim` changes the text in place.)
-    pub fn trimmed(text: &str) -> ImmutableString {
-        text.trim().into()
-    }
-
     /// Pads the text at the start with the character `fill` to the given number of characters.
     #[rhai_fn(return_raw)]
     pub fn pad_start(ctx: NativeCallContext, text: &str, characters: INT, fill: &str) -> Outcome<String> {
@@ -61,18 +38,6 @@ mod text_functions {
     #[rhai_fn(return_raw)]
     pub fn pad_end(ctx: NativeCallContext, text: &str, characters: INT, fill: &str) -> Outcome<String> {
         Ok(format!("{text}{}", filling(&ctx, text, characters, fill)?))
-    }
-
-    /// Replaces all occurrences of `find`, in place.
-    #[rhai_fn(return_raw)]
-    pub fn replace(ctx: NativeCallContext, text: &mut ImmutableString, find: &str, with: &str) -> Outcome<()> {
-        replaced(&ctx, text, find, with)
-    }
-
-    /// Replaces all occurrences of the character `find`, in place.
-    #[rhai_fn(name = "replace", return_raw)]
-    pub fn replace_char(ctx: NativeCallContext, text: &mut ImmutableString, find: char, with: &str) -> Outcome<()> {
-        replaced(&ctx, text, find.encode_utf8(&mut [0; 4]), with)
     }
 
     /// Returns the parts before and after the first `separator` as an array, or `()` if there is none.

@@ -61,6 +61,12 @@ fn absorb(all: &mut RuleStatus, other: RuleStatus) {
     // The nodes have copies of one queue, so a sum would count a message twice.
     all.waiting = all.waiting.max(other.waiting);
     all.is_resting |= other.is_resting;
+    // A field is missing only if every node that has run the rule says so.
+    if all.stats.calls == 0 {
+        all.missing_fields = other.missing_fields;
+    } else if other.stats.calls > 0 {
+        all.missing_fields.retain(|known| other.missing_fields.iter().any(|missing| missing.field == known.field));
+    }
     all.stats.absorb(other.stats);
     all.last_failure = all.last_failure.take().or(other.last_failure);
 }
@@ -93,6 +99,7 @@ fn row(shared: &Shared, instance: &RuleInstance) -> RuleRow {
             is_resting: instance.breaker.is_on(shared.node.backend().clock().now_ms()),
             stats: instance.stats.view(),
             last_failure: instance.last_failure.lock().clone(),
+            missing_fields: rule.missing_fields(),
         },
     }
 }

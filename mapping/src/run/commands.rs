@@ -20,8 +20,8 @@ use super::{
 };
 use crate::commands::{
     Applied, ApplyScript, Difference, FailedFile, FunctionList, GetHistory, GetScript, GetStats, ListFunctions,
-    ListResting, ListRules, Reload, ReloadReport, RemoveScript, Resting, RollbackScript, RolledBack, RuleCalls,
-    RuleHistory, RuleList, ScriptText, StatusByRule, TraceRules, TryScript,
+    ListProblems, ListRules, Reload, ReloadReport, RemoveScript, RollbackScript, RolledBack, RuleCalls, RuleHistory,
+    RuleList, RuleProblems, ScriptText, StatusByRule, TraceRules, TryScript,
 };
 
 /// Maximum number of calls in one trace.
@@ -40,7 +40,7 @@ pub(super) fn router(shared: Weak<Shared>) -> Router<Arc<Shared>> {
         .on(remove)
         .on(dry_run)
         .on(list_functions)
-        .on(list_resting)
+        .on(list_problems)
         .on(reload_now)
         .on(stats)
         .on_with_context(get_history)
@@ -172,10 +172,16 @@ async fn list_functions(shared: Arc<Shared>, _: ListFunctions) -> Result<Functio
     beside(&shared, |shared| FunctionList { functions: crate::reference::functions(&shared.host) }).await
 }
 
-async fn list_resting(shared: Arc<Shared>, _: ListResting) -> Result<Resting, CommandError> {
+async fn list_problems(shared: Arc<Shared>, _: ListProblems) -> Result<RuleProblems, CommandError> {
     let now_ms = shared.node.backend().clock().now_ms();
-    let resting = shared.instances().into_iter().filter(|one| one.breaker.is_on(now_ms));
-    Ok(Resting { rules: resting.map(|one| one.id.to_string()).collect() })
+    let mut problems = RuleProblems { resting: Vec::new(), misspelled_fields: Vec::new() };
+    for instance in shared.instances() {
+        problems.resting.extend(instance.breaker.is_on(now_ms).then(|| instance.id.to_string()));
+        let fields = instance.rule().missing_fields();
+        let misspelled = fields.iter().filter(|field| field.is_misspelled && field.is_persistent());
+        problems.misspelled_fields.extend(misspelled.map(|field| format!("rule {}, {field}", instance.id)));
+    }
+    Ok(problems)
 }
 
 async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<StatusByRule, CommandError> {

@@ -58,6 +58,7 @@ fn what_cannot_be_an_output_is_named() {
         ("publish(\"q\", 1, #{ qos: 3 });", "not 3"),
         ("append(\"a//b\", msg);", "the log \"a//b\""),
         ("append(\"l\", \"text\");", "takes a message"),
+        ("append(\"l\", msg.payload);", "takes a message"),
         ("publish(\"q\", |x| x);", "payload"),
         ("refuse(\"no\")", "stage \"ingress\""),
     ] {

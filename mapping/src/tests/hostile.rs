@@ -43,11 +43,11 @@ fn each_limit_ends_the_call_with_its_reason() {
         ("let a = [1]; loop { a = [a, a]; }", FailureReason::Size),
         // Rhai does not measure a map or an array after an assignment to one of its elements.
         (
-            "let m = #{}; let s = \"x\"; s.pad(500000, 'x'); let n = 0; loop { n += 1; m[n.to_string()] = s + n; }",
+            "let m = #{}; let s = \"x\"; s = s.pad(500000, 'x'); let n = 0; loop { n += 1; m[n.to_string()] = s + n; }",
             FailureReason::Size,
         ),
         (
-            "let m = [(),(),(),(),()]; for n in 0..5 { let s = \"x\"; s.pad(900000, 'x'); m[n] = s; } \
+            "let m = [(),(),(),(),()]; for n in 0..5 { let s = \"x\"; s = s.pad(900000, 'x'); m[n] = s; } \
              let all = #{}; let n = 0; loop { n += 1; try { all[n.to_string()] = m; } catch { } }",
             FailureReason::Size,
         ),
@@ -229,9 +229,9 @@ fn what_closures_capture_of_the_file_stays() {
 #[test]
 fn natives_know_what_they_are_about_to_make() {
     for (script, part) in [
-        ("let s = repeat(\"x\", 1000000); let t = s; s.replace(\"x\", t);", "bytes of text"),
-        ("let s = repeat(\"x\", 1000000); let t = s; s.replace(\"\", t);", "bytes of text"),
-        ("let s = repeat(\"x\", 1000000); let t = s; s.replace('x', t);", "bytes of text"),
+        ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace(\"x\", t);", "bytes of text"),
+        ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace(\"\", t);", "bytes of text"),
+        ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace('x', t);", "bytes of text"),
         (
             "let t = repeat(\"x\", 60000); regex_replace(t, \"x+\", repeat(\"$0\", 20000));",
             "a replacement of 40000 bytes",
@@ -435,7 +435,7 @@ fn what_map_makes_counts_while_it_is_made() {
     for body in [
         "let a = []; a.pad(60000, 1); let r = a.map(|v| blob(60000, 1)); ok",
         "let a = []; a.pad(60000, 1); let r = a.map(|v| Fn(\"ok\").curry(blob(60000, 1))); ok",
-        "let a = []; a.pad(60000, 1); let s = \"x\"; s.pad(500000, 'x'); let r = a.map(|v| s + v); ok",
+        "let a = []; a.pad(60000, 1); let s = \"x\"; s = s.pad(500000, 'x'); let r = a.map(|v| s + v); ok",
     ] {
         let failure = slow_failure(body);
         assert_eq!(failure.reason, FailureReason::Size, "{body}: {failure}");

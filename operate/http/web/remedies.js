@@ -18,6 +18,7 @@ const PAGES = {
   disk: 'queues',
   memory: 'queues',
   rule_rests: 'rules',
+  rule_field: 'rules',
   store: 'store',
   twins_full: 'devices',
 };

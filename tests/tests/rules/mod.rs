@@ -6,6 +6,7 @@ mod asking;
 mod check;
 mod commands;
 mod dry_run;
+mod fields;
 mod fixture;
 mod hostile;
 mod ingress;

@@ -496,7 +496,7 @@ impl Finding {
     pub fn subject(&self) -> (&str, Option<&str>) {
         let about = match &*self.name {
             "two_devices" | "flapping" | "reconnects" => self.client.as_deref(),
-            "rule_rests" | "certificate" | "bridge_refused" | "clock" => Some(&*self.text),
+            "rule_rests" | "rule_field" | "certificate" | "bridge_refused" | "clock" => Some(&*self.text),
             name if name.starts_with("node") || name.starts_with("log_") => Some(&*self.text),
             _ => self.queue.as_deref().or(self.bridge.as_deref()),
         };

@@ -52,6 +52,7 @@ struct FlatStatus<'f> {
     waiting: Option<u64>,
     is_resting: bool,
     last_failure: Option<&'f str>,
+    missing_fields: &'f [primer_mapping::MissingField],
 }
 
 pub(super) fn rules(Ls { node, target }: Ls) -> anyhow::Result<()> {
@@ -132,9 +133,9 @@ fn scripts_table(scripts: &[Script]) -> String {
 /// Prints the statistics of rules.
 pub(super) fn stats(Stats { rule, scope }: &Stats) -> anyhow::Result<()> {
     let all = control::call(&scope.target, &GetStats { rule: rule.clone(), node: scope.node.clone() })?;
-    let flat = all.rules.iter().map(|(id, RuleStatus { waiting, is_resting, stats, last_failure })| {
+    let flat = all.rules.iter().map(|(id, RuleStatus { waiting, is_resting, stats, last_failure, missing_fields })| {
         let last_failure = last_failure.as_deref();
-        (&**id, FlatStatus { stats, waiting: *waiting, is_resting: *is_resting, last_failure })
+        (&**id, FlatStatus { stats, waiting: *waiting, is_resting: *is_resting, last_failure, missing_fields })
     });
     control::print(&scope.target, &FlatStats { rules: flat.collect(), missing: &all.missing }, |_| {
         let text = match rule {
@@ -177,7 +178,10 @@ fn status(rules: &BTreeMap<String, RuleStatus>) -> String {
             waiting(status),
         ]);
     }
-    table.print(None)
+    let missing = rules.iter().flat_map(|(id, status)| status.missing_fields.iter().map(move |field| (id, field)));
+    let mut shown = table.print(None);
+    shown.extend(missing.map(|(id, field)| format!("warning: rule {}, {field}\n", plain(id))));
+    shown
 }
 
 /// Returns all statistics of one rule.
@@ -214,6 +218,9 @@ fn one(rule: &str, status: &RuleStatus) -> String {
     line("waiting", waiting(status));
     if let Some(failure) = &status.last_failure {
         line("last failure", plain(failure));
+    }
+    for field in &status.missing_fields {
+        line("missing field", field.to_string());
     }
     shown
 }
@@ -252,7 +259,13 @@ mod tests {
             failures,
             ..RuleStats::default()
         };
-        RuleStatus { waiting: Some(1200), is_resting: false, stats, last_failure: Some("3:5: error: no".to_owned()) }
+        RuleStatus {
+            waiting: Some(1200),
+            is_resting: false,
+            stats,
+            last_failure: Some("3:5: error: no".to_owned()),
+            missing_fields: Vec::new(),
+        }
     }
 
     #[test]

@@ -57,7 +57,10 @@ struct Rule {
 
 impl Rule {
     fn of(mut row: RuleRow, caller: &Caller) -> Self {
-        row.status.last_failure.take_if(|_| !caller.sees_payloads());
+        if !caller.sees_payloads() {
+            row.status.last_failure = None;
+            row.status.missing_fields.clear();
+        }
         Self { name: row.id.clone(), enable: true, row }
     }
 }

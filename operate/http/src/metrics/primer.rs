@@ -57,7 +57,7 @@ const RULES: [Column; 9] = [
 ];
 
 /// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
-const ALARMS: [&str; 25] = [
+const ALARMS: [&str; 26] = [
     "bridge_down",
     "bridge_full",
     "bridge_refused",
@@ -77,6 +77,7 @@ const ALARMS: [&str; 25] = [
     "placement",
     "certificate",
     "rule_rests",
+    "rule_field",
     "queue_full",
     "queue_fills",
     "queue_stalls",

@@ -28,10 +28,12 @@ function List() {
   const notes = (one) => [
     one.is_resting && trouble('fault', 'rests: too many calls have reached a limit'),
     one.last_failure && trouble('warning', one.last_failure),
+    ...one.missing_fields.map(({ line, field, nearest }) =>
+      trouble('warning', `line ${line}: no payload has had "${field}"${nearest ? ` (nearest: "${nearest}")` : ''}`)),
   ];
   return html`
     ${heading('Rules', 'Scripts that filter, change and route messages.')}
-    ${alarmList(frame().alarms.filter((one) => one.name === 'rule_rests'), true)}
+    ${alarmList(frame().alarms.filter((one) => one.name.startsWith('rule_')), true)}
     ${busiest && figures([
       ['Calls', total((one) => one.stats.calls), 'since the start'],
       ['Outputs', total((one) => one.stats.outputs)],

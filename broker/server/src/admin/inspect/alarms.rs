@@ -214,11 +214,11 @@ fn of_certificates(plane: &Plane, diagnostics: &Diagnostics) -> Vec<Finding> {
 }
 
 async fn of_rules(plane: &Plane) -> Option<Vec<Finding>> {
-    let resting = plane
+    let problems = plane
         .node
         .backend()
         .commands("rules")?
-        .carry_out("listResting", Map::new(), CommandContext { caller: None, room: 0 })
+        .carry_out("listProblems", Map::new(), CommandContext { caller: None, room: 0 })
         .await
         .ok()?;
     let alarm = |id| {
@@ -229,7 +229,11 @@ async fn of_rules(plane: &Plane) -> Option<Vec<Finding>> {
             "see `primer rule stats`",
         )
     };
-    Some(resting["rules"].as_array()?.iter().map(alarm).collect())
+    let misspelled = |text: &serde_json::Value| {
+        Some(Finding::new(Warning, "rule_field", text.as_str()?, "correct the field name in the script"))
+    };
+    let resting = problems["resting"].as_array()?.iter().map(alarm);
+    Some(resting.chain(problems["misspelled_fields"].as_array()?.iter().filter_map(misspelled)).collect())
 }
 
 async fn of_component(plane: &Plane, name: &str) -> Option<Vec<Finding>> {

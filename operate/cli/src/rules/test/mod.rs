@@ -167,7 +167,7 @@ fn tables(test: &Test) -> anyhow::Result<Lookups> {
 fn print(run: &DryRun<'_>, cases: &Cases, is_json: bool) -> anyhow::Result<()> {
     if is_json {
         let rules: Map<String, Value> =
-            run.stats().map(|(rule, stats)| (rule.id().to_owned(), stats.to_json())).collect();
+            run.stats().map(|(rule, stats)| (rule.id().to_owned(), stats.to_json(rule))).collect();
         let cases = cases.rest_of_json();
         let seen = run.seen();
         return write(format!("{cases},\"messages\":{seen},\"rules\":{}}}\n", Value::Object(rules)).as_bytes());

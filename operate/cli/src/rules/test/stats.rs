@@ -44,6 +44,9 @@ pub(super) fn people(rule: &Rule, stats: &DryRunStats) -> String {
             ),
         );
     }
+    for field in rule.missing_fields() {
+        line("warning", &field.to_string());
+    }
     line("outputs", &units::count(stats.outputs));
     let mut destinations: Vec<(&String, &u64)> = stats.destinations.iter().collect();
     destinations.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
@@ -105,7 +108,7 @@ mod tests {
         ] {
             assert!(text.contains(line), "no {line:?} in {text}");
         }
-        let json = run.stats().map(|(_, stats)| stats.to_json()).next().unwrap();
+        let json = run.stats().map(|(rule, stats)| stats.to_json(rule)).next().unwrap();
         assert_eq!((&json["outputs"], &json["destinations"]["t/0"]), (&json!(62), &json!(4)));
         assert_eq!((&json["verdicts"], &json["failures"]["error"]["count"]), (&json!({"drop": 1, "ok": 2}), &json!(1)));
     }

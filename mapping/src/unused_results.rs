@@ -1,0 +1,111 @@
+//! Detection of string functions whose result is thrown away.
+//!
+//! In plain Rhai, `s.trim();` modifies `s` and returns nothing. In Primer, strings are immutable as in most languages,
+//! so that statement would silently do nothing. It is reported as an error instead: when the script is loaded if only
+//! strings have the function, and otherwise when it is called on a string.
+
+use std::{collections::BTreeMap, ptr};
+
+use rhai::{AST, ASTFlags, ASTNode, Expr, FnCallExpr, Position, Stmt};
+
+use crate::destinations;
+
+/// Functions that modify a string in place in plain Rhai, and return a new one here.
+const RETURN_NEW_STRING: [&str; 10] =
+    ["clear", "crop", "make_lower", "make_upper", "pad", "remove", "replace", "set", "trim", "truncate"];
+
+/// Calls of [`RETURN_NEW_STRING`] in a script whose results are unused, with the name of each function.
+#[derive(Debug, Default)]
+pub(crate) struct UnusedResults(BTreeMap<Position, &'static str>);
+
+impl UnusedResults {
+    pub(crate) fn of(ast: &AST) -> Self {
+        let mut unused = Self::default();
+        unused.add_block(ast.statements(), false);
+        for function in ast.iter_functions() {
+            unused.add_block(&destinations::body(ast, function.name, function.params.len()), true);
+        }
+        // The script's own function of the same name may well have an effect.
+        unused.0.retain(|_, name| ast.iter_functions().all(|function| function.name != *name));
+        unused
+    }
+
+    /// Returns an error for each call that can only be on a string.
+    pub(crate) fn errors(
+        &self,
+        is_only_for_strings: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = (Position, String)> {
+        let certain = self.0.iter().filter(move |(_, name)| is_only_for_strings(name));
+        certain.map(|(position, name)| (*position, error_text(name)))
+    }
+
+    /// Returns the error for the call at a position, if its result is unused.
+    pub(crate) fn error_at(&self, position: Position) -> Option<String> {
+        self.0.get(&position).map(|name| error_text(name))
+    }
+
+    fn add_block(&mut self, statements: &[Stmt], is_value_used: bool) {
+        for statement in statements {
+            let is_used = is_value_used && is_last(statements, statement);
+            statement.walk(&mut Vec::new(), &mut |path| {
+                if let Some(ASTNode::Stmt(inner)) = path.last()
+                    && let Some((call, position)) = final_call(inner)
+                    && let Some(name) = RETURN_NEW_STRING.into_iter().find(|name| call.name == *name)
+                    && is_discarded(path, is_used)
+                {
+                    self.0.insert(position, name);
+                }
+                true
+            });
+        }
+    }
+}
+
+fn error_text(name: &str) -> String {
+    format!("unused result of `{name}`, which returns a new string: assign it, as in `s = s.{name}(...)`")
+}
+
+/// Returns the call that yields the value of a statement, such as `trim` in `msg.text.trim();`.
+fn final_call(statement: &Stmt) -> Option<(&FnCallExpr, Position)> {
+    let mut expression = match statement {
+        Stmt::FnCall(call, position) => return Some((call, *position)),
+        Stmt::Expr(expression) => &**expression,
+        _ => return None,
+    };
+    loop {
+        match expression {
+            Expr::MethodCall(call, position) | Expr::FnCall(call, position) => return Some((call, *position)),
+            // The flag marks the end of a chain, whose right side is then an index.
+            Expr::Dot(link, flags, _) | Expr::Index(link, flags, _) if !flags.contains(ASTFlags::BREAK) => {
+                expression = &link.rhs;
+            }
+            _ => return None,
+        }
+    }
+}
+
+/// Returns true if the value of the last node is thrown away. `is_root_used` is about the value of the first node.
+fn is_discarded(path: &[ASTNode<'_>], is_root_used: bool) -> bool {
+    let [.., parent, child] = path else { return !is_root_used };
+    let passes_value_on = match (parent, child) {
+        (ASTNode::Stmt(Stmt::Block(block)) | ASTNode::Expr(Expr::Stmt(block)), ASTNode::Stmt(child)) => {
+            is_last(block.statements(), child)
+        }
+        (ASTNode::Stmt(Stmt::If(flow, _) | Stmt::TryCatch(flow, _)), ASTNode::Stmt(child)) => {
+            is_last(flow.body.statements(), child) || is_last(flow.branch.statements(), child)
+        }
+        (ASTNode::Stmt(Stmt::While(..) | Stmt::Do(..) | Stmt::For(..)), ASTNode::Stmt(_)) => false,
+        (ASTNode::Stmt(Stmt::Expr(_)), _) => true,
+        (ASTNode::Stmt(Stmt::Switch(switch, _)), ASTNode::Expr(child))
+            if switch.1.expressions.iter().any(|case| ptr::eq(&case.rhs, *child)) =>
+        {
+            true
+        }
+        _ => return false,
+    };
+    !passes_value_on || is_discarded(&path[..path.len() - 1], is_root_used)
+}
+
+fn is_last(statements: &[Stmt], statement: &Stmt) -> bool {
+    statements.last().is_some_and(|last| ptr::eq(last, statement))
+}
