@@ -59,6 +59,46 @@ struct Connection<'c> {
     report: &'c mut Report,
 }
 
+/// Identifies the session in which mosquitto keeps the messages that wait for one of its bridges.
+#[derive(Debug, Clone)]
+pub struct BridgeSession {
+    /// Name of the bridge in the converted configuration.
+    pub bridge: String,
+    connection: String,
+    /// `None` if the client identifier is the default, `local.HOSTNAME.CONNECTION`.
+    client_id: Option<String>,
+}
+
+impl BridgeSession {
+    /// Returns true for the client identifier of this session.
+    #[must_use]
+    pub fn matches(&self, client_id: &str) -> bool {
+        // The database may come from another machine, so any host name matches.
+        let host = || client_id.strip_prefix("local.")?.strip_suffix(&self.connection)?.strip_suffix('.');
+        self.client_id.as_ref().map_or_else(|| host().is_some(), |own| own == client_id)
+    }
+}
+
+/// Returns the sessions of the bridges. If several match a client identifier, the first one is the right one.
+pub(super) fn sessions(lines: &[Line]) -> Vec<BridgeSession> {
+    let lines = Vec::from_iter(lines.iter().filter(|line| options::is_of_bridge(&line.word)));
+    let sections = lines.chunk_by(|_, next| next.word != "connection").filter(|lines| lines[0].word == "connection");
+    let mut all = Vec::<BridgeSession>::new();
+    for section in sections {
+        let last = |words: &[&str]| section.iter().rfind(|line| words.contains(&&*line.word)).map(|line| &line.value);
+        let by_remote = || last(&["remote_clientid", "clientid"]).map(|id| format!("local.{id}"));
+        let connection = section[0].value.clone();
+        let bridge = free_name(&connection, &Vec::from_iter(all.iter().map(|session| &*session.bridge)));
+        all.push(BridgeSession {
+            bridge,
+            connection,
+            client_id: last(&["local_clientid"]).cloned().or_else(by_remote),
+        });
+    }
+    all.sort_by_key(|session| (session.client_id.is_none(), std::cmp::Reverse(session.connection.len())));
+    all
+}
+
 /// Returns the bridges with their names.
 pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, BridgeDefinition)> {
     let lines: Vec<&Line> = global.iter().filter(|line| options::is_of_bridge(&line.word)).collect();
@@ -69,7 +109,7 @@ pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, Brid
             report.fault(&begun.origin, begun.key(), "it is an option of bridges, and no `connection` precedes it");
             continue;
         }
-        let name = free_name(&begun.value, &all);
+        let name = free_name(&begun.value, &Vec::from_iter(all.iter().map(|(name, _)| name.as_str())));
         if name != begun.value {
             let says = format!("the bridge is named {name}; without remote_clientid, its client id changes too");
             begun.note(Other, report, &says);
@@ -80,11 +120,11 @@ pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, Brid
 }
 
 /// Returns a valid name that no other bridge has.
-fn free_name(wanted: &str, taken: &[(String, BridgeDefinition)]) -> String {
+fn free_name(wanted: &str, taken: &[&str]) -> String {
     let valid = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '_' | '.') { c } else { '-' };
     let base: String = wanted.chars().map(valid).take(NAME_CHARS_MAX).collect();
     let numbered = (2..taken.len() + 2).map(|number| format!("{base}-{number}"));
-    let is_free = |name: &String| taken.iter().all(|(other, _)| other != name);
+    let is_free = |name: &String| !taken.contains(&name.as_str());
     std::iter::once(base.clone()).chain(numbered).find(is_free).unwrap_or_default()
 }
 

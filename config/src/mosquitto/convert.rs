@@ -72,7 +72,7 @@ const SWITCHES: &[(&str, &str)] =
     &[("queue_qos0_messages", "sessions.queue_qos0"), ("retain_available", "mqtt.retain_available")];
 
 /// Writes the options that have a counterpart, and adds notes about the other options.
-pub(super) fn convert(lines: &[Line], machine: &dyn Machine, report: &mut Report) -> Written {
+pub(super) fn convert(file: &Path, lines: &[Line], machine: &dyn Machine, report: &mut Report) -> Written {
     let mut written = Written::default();
     for line in lines.iter().filter(|line| !options::is_known(&line.word)) {
         report.fault(&line.origin, line.key(), options::unknown(&line.word));
@@ -85,7 +85,7 @@ pub(super) fn convert(lines: &[Line], machine: &dyn Machine, report: &mut Report
     for line in global.iter().filter(|line| !options::is_of_bridge(&line.word) && options::is_known(&line.word)) {
         whole(line, &mut written, report);
     }
-    storage(&global, &plugins, &mut written, report);
+    storage(file, &global, &plugins, &mut written, report);
     log_level(&global, &mut written, report);
     written.bridges = bridge::convert(&global, report);
     shared(&listeners, "max_qos", "mqtt.max_qos", &mut written, report);
@@ -249,7 +249,7 @@ fn payloads(line: &Line, written: &mut Written, report: &mut Report) {
     }
 }
 
-fn storage(global: &[Line], plugins: &[Plugin<'_>], written: &mut Written, report: &mut Report) {
+fn storage(file: &Path, global: &[Line], plugins: &[Plugin<'_>], written: &mut Written, report: &mut Report) {
     let last = |words: &[&str]| global.iter().rev().find(|line| words.contains(&line.word.as_str()));
     let switch = last(&["persistence", "retained_persistence"]);
     let is_on = |line: &&Line| boolean(line, report).as_deref() == Some("true");
@@ -265,13 +265,16 @@ fn storage(global: &[Line], plugins: &[Plugin<'_>], written: &mut Written, repor
     let directory = if is_its_own { "/var/lib/primer".into() } else { location.join("primer") };
     written.key("storage.directory", &quoted(&directory.to_string_lossy()), line, report);
     if !switch.is_some_and(|switch| std::ptr::eq(switch, line)) {
-        let says = "the sessions and messages of this plugin are not taken over: run mosquitto with `persistence true`";
+        let says = "Primer cannot read this plugin's database. To get a mosquitto.db that it can import, add `persistence \
+                    true` while mosquitto is running, send it SIGHUP, and then stop it";
         return report.different(&line.origin, line.key(), says);
     }
     let database = location.join(last(&["persistence_file"]).map_or("mosquitto.db", |line| line.value.as_str()));
+    let has_bridges = global.iter().any(|line| line.word == "connection");
+    let option = if has_bridges { format!(" --mosquitto-config {}", file.display()) } else { String::new() };
     let says = format!(
         "Primer uses a directory of its own. Stop mosquitto, and take over its sessions and messages with `primer \
-         import {} --data {}`",
+         import {} --data {}{option}`",
         database.display(),
         directory.display()
     );

@@ -18,6 +18,7 @@ use std::{fmt::Write, path::Path};
 
 use self::report::Report;
 pub use self::{
+    bridge::BridgeSession,
     report::{Note, ReportSection},
     service_paths::{FileCopy, Service},
 };
@@ -66,7 +67,7 @@ pub fn import(file: &Path, machine: &dyn Machine) -> Result<Imported, Faults> {
 pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>) -> Result<Imported, Faults> {
     let mut report = Report::default();
     let lines = reader::read(file, machine, &mut report);
-    let mut written = convert::convert(&lines, machine, &mut report);
+    let mut written = convert::convert(file, &lines, machine, &mut report);
     let copies = match service {
         Some(service) => service.take_over(&mut written, &mut report),
         None => {
@@ -89,6 +90,16 @@ pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>)
     }
     toml.push_str(&body);
     Ok(Imported { toml, notes, copies, database: written.database })
+}
+
+/// Returns the sessions of the bridges in a mosquitto.conf and its included files.
+///
+/// # Errors
+/// A file cannot be read.
+pub fn bridge_sessions(file: &Path, machine: &dyn Machine) -> Result<Vec<BridgeSession>, Faults> {
+    let mut report = Report::default();
+    let lines = reader::read(file, machine, &mut report);
+    if report.faults.is_empty() { Ok(bridge::sessions(&lines)) } else { Err(Faults(report.faults)) }
 }
 
 /// Returns the keys that replace an option of mosquitto, empty if no fixed key fits; `None` if there is no counterpart.

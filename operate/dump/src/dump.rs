@@ -247,10 +247,14 @@ impl<'w> Writer<'w> {
         let mut left_out = 0;
         for (queue, nonsense) in queue_export::queues(state) {
             left_out += nonsense;
-            self.done.queues += 1;
-            self.write(&Line::Queue(queue));
+            self.queue(queue);
         }
         left_out
+    }
+
+    pub(super) fn queue(&mut self, queue: crate::queue_lines::Queue) {
+        self.done.queues += 1;
+        self.write(&Line::Queue(queue));
     }
 
     /// Writes all tables. Returns the number of invalid entries.

@@ -252,6 +252,15 @@ impl<'a> Properties<'a> {
         }
     }
 
+    /// Adds other properties. For those that may occur only once, the existing value is kept.
+    pub(super) fn extend(&mut self, other: Self) {
+        self.payload_format = self.payload_format.or(other.payload_format);
+        self.content_type = self.content_type.take().or(other.content_type);
+        self.response_topic = self.response_topic.take().or(other.response_topic);
+        self.correlation_data = self.correlation_data.take().or(other.correlation_data);
+        self.user.extend(other.user);
+    }
+
     fn is_empty(&self) -> bool {
         *self == Properties::default()
     }

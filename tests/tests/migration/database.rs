@@ -3,7 +3,12 @@
 use std::{fs, net::SocketAddr, process::Command};
 
 use primer_harness::wire::{Connect, prop};
-use primer_harness::{Broker, Client, Version, eventually, ran};
+use primer_harness::{
+    Broker, Client, Launch, ScratchDir, Version, eventually,
+    port::free_port,
+    program::{self, Signal, signal},
+    ran,
+};
 
 use super::{Place, Running, peers};
 
@@ -96,4 +101,55 @@ fn a_damaged_or_unknown_database_changes_nothing() {
         import(bytes).failed(1, &["nothing was imported", words]);
         assert!(!data.exists());
     }
+}
+
+/// Regression: the messages of a bridge with a `local_clientid` never reached the cloud, and the device `local.heating`
+/// lost its session. Both imports exited with 0.
+#[test]
+#[ignore = "needs mosquitto"]
+fn bridges_are_identified_from_configuration() {
+    for identity in ["local_clientid Cumulocity", "remote_clientid van7", ""] {
+        let (files, port, cloud_port) = (ScratchDir::new("import"), free_port(), free_port());
+        let config = format!(
+            "user root\nlistener {port} 127.0.0.1\nallow_anonymous true\npersistence true\npersistence_location {}/\n\
+             connection cloud\naddress 127.0.0.1:{cloud_port}\n{identity}\ntopic # out 1 up/ van/\n",
+            files.display()
+        );
+        let config = files.write("edge.conf", config).to_string_lossy().into_owned();
+        let mut mosquitto = peers::Running(peers::command("mosquitto").args(["-c", &config]).spawn().unwrap());
+        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        eventually("mosquitto listens", || std::net::TcpStream::connect(address).is_ok());
+        let mut heating = resume(address, Version::V311, "local.heating");
+        heating.subscribe("set", 1);
+        heating.disconnect();
+        let mut sensor = Client::v5(address, "sensor");
+        sensor.publish("set", "21", 1);
+        (0..50).for_each(|number| assert_eq!(sensor.publish("up/t", number.to_string(), 1), 0));
+        signal(&mosquitto.0, Signal::TERM);
+        mosquitto.0.wait().unwrap();
+
+        let import = |more: &[&str]| ran::run(&[&["import", &files.arg("mosquitto.db"), "--data"], more].concat(), b"");
+        import(&[&files.arg("guessed")]).said(3, &["--mosquitto-config"]);
+        let data = files.arg("primer");
+        import(&[&data, "--mosquitto-config", &config]).printed(0, &["1 sessions", "50 messages into the outbox"]);
+        ran::run(&["import", &config, "-o", &files.arg("primer.toml")], b"").said(0, &["--mosquitto-config"]);
+
+        let cloud = Launch::new().port(cloud_port).start();
+        let mut reader = Client::v5(cloud.addr(), "reader");
+        reader.subscribe("van/t", 1);
+        let serve = ["serve", "--no-http", "--config", &files.arg("primer.toml")];
+        let _edge = peers::Running(program::command().args(serve).spawn().unwrap());
+        (0..50).for_each(|number| assert_eq!(reader.recv().text(), number.to_string(), "{identity}"));
+        eventually("Primer listens", || std::net::TcpStream::connect(address).is_ok());
+        let mut heating = Client::connect_with(address, Version::V311, "local.heating", |connect| connect.clean(false));
+        assert_eq!(heating.recv().text(), "21");
+    }
+}
+
+#[test]
+fn sqlite_database_gets_conversion_hint() {
+    let files = ScratchDir::new("import");
+    files.write("mosquitto.sqlite3", [&b"SQLite format 3\0"[..], &[0; 4080]].concat());
+    let import = ran::run(&["import", &files.arg("mosquitto.sqlite3"), "--data", &files.arg("data")], b"");
+    import.failed(1, &["SQLite", "persistence true", "SIGHUP"]);
 }

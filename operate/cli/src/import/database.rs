@@ -1,19 +1,40 @@
 //! `primer import mosquitto.db --data DIR`: takes over the sessions, the waiting messages and the retained messages.
 
-use std::{io::Cursor, path::Path, process::ExitCode, time::SystemTime};
+use std::{
+    io::Cursor,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::SystemTime,
+};
 
 use anyhow::Context;
 use primer_broker::storage;
+use primer_config::mosquitto::{BridgeSession, bridge_sessions};
 use primer_dump::{Converted, Restore, Source};
 
-use crate::data_dir::{budget_bytes, leave_to_owner};
+use crate::{
+    data_dir::{budget_bytes, leave_to_owner},
+    machine::ThisMachine,
+};
 
-pub(super) fn run(file: &Path, directory: &Path, merge: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: bool) -> anyhow::Result<ExitCode> {
     let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let nothing_imported = || format!("nothing was imported from {}", file.display());
-    let converted = primer_dump::convert_mosquitto(&bytes, env!("CARGO_PKG_VERSION"), SystemTime::now());
-    let Converted { dump, sessions, subscriptions, waiting, retained, omissions } =
+    let bridges = match config {
+        Some(config) => bridge_sessions(config, &ThisMachine).with_context(nothing_imported)?,
+        None => find_bridges(file),
+    };
+    let bridge_of = |id: &str| bridges.iter().find(|session| session.matches(id)).map(|session| &*session.bridge);
+    let converted = primer_dump::convert_mosquitto(&bytes, bridge_of, env!("CARGO_PKG_VERSION"), SystemTime::now());
+    let Converted { dump, sessions, subscriptions, waiting, retained, outboxes, possible_bridges, mut omissions } =
         converted.with_context(nothing_imported)?;
+    // The configuration that was found may be the wrong one.
+    omissions.extend(possible_bridges.iter().filter(|_| config.is_none()).map(|client_id| {
+        format!(
+            "{client_id:?} was imported as a client's session. If it is one of mosquitto's own bridges, its messages \
+             will not be forwarded\nhint: import again into an empty directory, and specify --mosquitto-config"
+        )
+    }));
 
     let store = storage::Options { budget_bytes: budget_bytes(directory), ..storage::Options::default() };
     let what = Restore { directory: directory.to_owned(), store, merge, holds: false, redact: |_, _, _| None };
@@ -25,6 +46,20 @@ pub(super) fn run(file: &Path, directory: &Path, merge: bool) -> anyhow::Result<
         "imported {sessions} sessions with {subscriptions} subscriptions and {waiting} waiting messages, and \
          {retained} retained messages"
     );
-    omissions.iter().for_each(|omission| eprintln!("{omission}"));
+    for (bridge, count) in outboxes {
+        println!("imported {count} messages into the outbox of the bridge {bridge}");
+    }
+    omissions.iter().for_each(|omission| eprintln!("warning: {omission}"));
     Ok(super::exit_code(!omissions.is_empty()))
+}
+
+/// Returns the bridges of the first readable mosquitto.conf in the usual places. Docker's image has it in `../config`.
+fn find_bridges(database: &Path) -> Vec<BridgeSession> {
+    let directory = database.parent().unwrap_or(database);
+    let places =
+        [directory.to_owned(), directory.join(".."), directory.join("../config"), PathBuf::from("/etc/mosquitto")];
+    places
+        .iter()
+        .find_map(|place| bridge_sessions(&place.join("mosquitto.conf"), &ThisMachine).ok())
+        .unwrap_or_default()
 }

@@ -47,7 +47,8 @@ pub(super) fn run(file: &Path, directory: &Path) -> anyhow::Result<ExitCode> {
     println!("  primer config check -c {}", configuration.display());
     println!("  systemctl disable --now mosquitto");
     if let Some(database) = &imported.database {
-        println!("  primer import {} --data {}", database.display(), service.data.display());
+        let (database, data) = (database.display(), service.data.display());
+        println!("  primer import {database} --data {data} --mosquitto-config {}", file.display());
     }
     println!("  systemctl enable --now primer");
     Ok(super::exit_code(imported.differs()))

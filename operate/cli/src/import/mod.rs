@@ -31,6 +31,10 @@ pub(crate) struct Import {
     /// Data directory for the sessions and messages of a mosquitto.db. Both brokers must be stopped.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["output", "install"])]
     data: Option<PathBuf>,
+    /// The mosquitto.conf that belongs to the mosquitto.db. It says which sessions are the outboxes of bridges
+    /// [default: the first one in the directory of FILE, its parent, ../config or /etc/mosquitto].
+    #[arg(long, value_name = "FILE", requires = "data")]
+    mosquitto_config: Option<PathBuf>,
     /// Import into a data directory that is in use. Its sessions and retained messages of the same names are replaced,
     /// with all that waits for them.
     #[arg(long, requires = "data")]
@@ -43,9 +47,9 @@ pub(crate) fn run(arguments: &Import) -> anyhow::Result<ExitCode> {
     }
     let file = &arguments.file;
     if let Some(directory) = &arguments.data {
-        return database::run(file, directory, arguments.merge);
+        return database::run(file, arguments.mosquitto_config.as_deref(), directory, arguments.merge);
     }
-    if file.extension().is_some_and(|extension| extension == "db") {
+    if file.extension().is_some_and(|extension| extension == "db" || extension == "sqlite3") {
         bail!("{}: a database goes into a data directory: add --data DIR", file.display());
     }
     if file.extension().is_some_and(|extension| extension == "toml") {

@@ -17,31 +17,44 @@
 //!
 //! Fields of 8 bytes have the byte order of the machine that wrote the file, and all others are big-endian. Times are
 //! seconds since 1970, and 0 stands for none. The file has no checksum.
+//!
+//! A file is rejected only if its chunks cannot be told apart. A chunk with invalid contents is skipped and reported.
 
 use std::collections::BTreeMap;
 
-use primer_mqtt::codec::properties::Properties;
+use primer_core::{text, topic};
+use primer_mqtt::{codec::properties, limits::VARINT_MAX};
+
+use crate::format::Properties;
 
 const MAGIC: &[u8] = b"\x00\xB5\x00mosquitto db";
+const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
 
 /// Identifier of the property Subscription Identifier (MQTT 5.0, 2.2.2.2).
 const SUBSCRIPTION_IDENTIFIER: u8 = 0x0B;
 
-/// Error of a file that is not a sound database of mosquitto.
+/// Reason why a file cannot be imported as a database of mosquitto.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DatabaseError {
     /// The file is something else.
-    #[error("this is no database of mosquitto: see persistence_location and persistence_file in mosquitto.conf")]
+    #[error("not a mosquitto database\nhint: see persistence_location and persistence_file in mosquitto.conf")]
     NoDatabase,
+    /// The file belongs to the persistence plugin of mosquitto 2.1.
+    #[error(
+        "this is an SQLite database, which mosquitto must convert first\n\
+         hint: while mosquitto is running, add `persistence true` to mosquitto.conf, send it SIGHUP, and then stop it. \
+         Import the mosquitto.db that it writes. Remove the line before you start mosquitto again"
+    )]
+    Sqlite,
     /// The file is older or newer than the known formats.
     #[error(
-        "the database has format {0}, and Primer reads 5 and 6 (mosquitto 1.6 to 2.1): mosquitto 2 converts an older \
-         one when it starts and stops"
+        "unsupported database format {0}: Primer reads 5 and 6 (mosquitto 1.6 to 2.1)\n\
+         hint: mosquitto 2 upgrades an older database when you start and stop it"
     )]
     UnknownFormat(u32),
-    /// The file is cut off, or has bytes that make no sense.
-    #[error("the database is damaged at byte {offset}: {what}. Take a backup of it, or let mosquitto write it anew")]
+    /// The file is truncated or corrupt.
+    #[error("the database is damaged at byte {offset}: {what}\nhint: use a backup, or let mosquitto write it again")]
     Damaged {
         /// Offset of the chunk.
         offset: usize,
@@ -59,6 +72,8 @@ pub(super) struct Database<'f> {
     /// Numbers of the retained messages.
     pub(super) retained: Vec<u64>,
     pub(super) sessions: BTreeMap<&'f str, Session<'f>>,
+    /// For each kind of problem, the number of chunks that have it, and the offset of the first one.
+    pub(super) problems: BTreeMap<&'static str, (usize, usize)>,
 }
 
 #[derive(Debug)]
@@ -88,6 +103,16 @@ pub(super) struct Subscription<'f> {
     pub(super) id: Option<u32>,
 }
 
+impl Subscription<'_> {
+    pub(super) const fn no_local(&self) -> bool {
+        self.options & 0b100 != 0
+    }
+
+    pub(super) const fn retain_as_published(&self) -> bool {
+        self.options & 0b1000 != 0
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Delivery {
     pub(super) message: u64,
@@ -110,7 +135,7 @@ pub(super) enum Phase {
     Incoming,
 }
 
-/// Result of reading a part of a chunk. The error describes the damage.
+/// Result of reading a part of a chunk. The error describes the problem.
 type Read<T> = Result<T, &'static str>;
 
 /// Bytes that are still to be read.
@@ -118,7 +143,7 @@ struct Rest<'f>(&'f [u8]);
 
 impl<'f> Rest<'f> {
     fn take(&mut self, len: usize) -> Read<&'f [u8]> {
-        self.0.split_off(..len).ok_or("a length goes beyond the end, as in a file that was cut off")
+        self.0.split_off(..len).ok_or("truncated record")
     }
 
     fn array<const N: usize>(&mut self) -> Read<[u8; N]> {
@@ -145,11 +170,22 @@ impl<'f> Rest<'f> {
 
     fn qos(&mut self) -> Read<u8> {
         let [qos] = self.array()?;
-        if qos <= 2 { Ok(qos) } else { Err("a QoS is above 2") }
+        if qos <= 2 { Ok(qos) } else { Err("QoS above 2") }
     }
 
     fn text(&mut self, len: u16) -> Read<&'f str> {
-        std::str::from_utf8(self.take(len.into())?).map_err(|_| "a name or a topic is not UTF-8")
+        std::str::from_utf8(self.take(len.into())?).map_err(|_| "name or topic that is not valid UTF-8")
+    }
+
+    /// Reads the kind and the body of a chunk.
+    fn chunk(&mut self) -> Read<(u32, Self)> {
+        let kind = self.u32()?;
+        let len = self.u32()?;
+        // No version has used these kinds. They are what a zeroed or overwritten page looks like.
+        if kind == 0 || kind > u16::MAX.into() {
+            return Err("invalid record type");
+        }
+        Ok((kind, Self(self.take(len as usize)?)))
     }
 
     /// Reads a Variable Byte Integer (MQTT 5.0, 1.5.5).
@@ -162,18 +198,62 @@ impl<'f> Rest<'f> {
                 return Ok(value);
             }
         }
-        Err("a number has more than four bytes")
+        Err("integer longer than four bytes")
     }
 
     /// Reads the properties with which a chunk ends, if it has any.
     fn properties(mut self) -> Read<&'f [u8]> {
         let is_whole = self.0.is_empty() || self.varint()? as usize == self.0.len();
-        if is_whole { Ok(self.0) } else { Err("the lengths in a chunk do not add up") }
+        if is_whole { Ok(self.0) } else { Err("inconsistent lengths") }
     }
+
+    /// Reads one encoded property that a message can have (MQTT 5.0, 2.2.2.2).
+    fn property(&mut self) -> Read<&'f [u8]> {
+        let all = self.0;
+        match self.array()? {
+            [0x01] => drop(self.take(1)?),
+            [0x23] => drop(self.take(2)?),
+            [0x02 | 0x18] => drop(self.take(4)?),
+            [SUBSCRIPTION_IDENTIFIER] => drop(self.varint()?),
+            [0x03 | 0x08 | 0x09] => self.skip_string()?,
+            [0x26] => self.skip_string().and_then(|()| self.skip_string())?,
+            _ => return Err("unknown property"),
+        }
+        Ok(&all[..all.len() - self.0.len()])
+    }
+
+    fn skip_string(&mut self) -> Read<()> {
+        let len = self.u16()?;
+        self.take(len.into()).map(drop)
+    }
+
+    fn client_id(&mut self, len: u16) -> Read<&'f str> {
+        Some(self.text(len)?).filter(|id| !id.is_empty() && text::is_clean(id)).ok_or("invalid client identifier")
+    }
+}
+
+/// Adds the properties that are forwarded to subscribers. mosquitto stores some that MQTT forbids, such as a response
+/// topic with a wildcard. Those are left out, and make the result an error.
+fn add_properties<'f>(all: &mut Properties<'f>, encoded: &'f [u8]) -> Read<()> {
+    const INVALID: &str = "invalid property (the message was imported without it)";
+    let mut rest = Rest(encoded);
+    let mut result = Ok(());
+    while !rest.0.is_empty() {
+        let property = rest.property().map_err(|_| INVALID)?;
+        match properties::Properties::of_message(property).map(Properties::of) {
+            Ok(one) => all.extend(one),
+            Err(_) if matches!(property[0], SUBSCRIPTION_IDENTIFIER | 0x18 | 0x23) => {} // never forwarded
+            Err(_) => result = Err(INVALID),
+        }
+    }
+    result
 }
 
 impl<'f> Database<'f> {
     pub(super) fn read(file: &'f [u8]) -> Result<Self, DatabaseError> {
+        if file.starts_with(SQLITE_MAGIC) {
+            return Err(DatabaseError::Sqlite);
+        }
         let mut rest = Rest(file.strip_prefix(MAGIC).ok_or(DatabaseError::NoDatabase)?);
         let format = rest.u32().and_then(|_| rest.u32()).map_err(|what| DatabaseError::Damaged { offset: 0, what })?;
         if !matches!(format, 5 | 6) {
@@ -182,33 +262,27 @@ impl<'f> Database<'f> {
         let mut database = Self::default();
         while !rest.0.is_empty() {
             let offset = file.len() - rest.0.len();
-            database.read_chunk(&mut rest, format).map_err(|what| DatabaseError::Damaged { offset, what })?;
+            let (kind, body) = rest.chunk().map_err(|what| DatabaseError::Damaged { offset, what })?;
+            if let Err(problem) = database.read_chunk(kind, body, format) {
+                database.problems.entry(problem).or_insert((0, offset)).0 += 1;
+            }
         }
         Ok(database)
     }
 
-    fn read_chunk(&mut self, rest: &mut Rest<'f>, format: u32) -> Read<()> {
-        let kind = rest.u32()?;
-        let len = rest.u32()?;
-        let mut body = Rest(rest.take(len as usize)?);
+    // mosquitto omits some `$SYS` messages and some sessions, but still writes chunks that refer to them. Like
+    // mosquitto, the reader ignores a reference to a missing message, and creates a missing session.
+    fn read_chunk(&mut self, kind: u32, mut body: Rest<'f>, format: u32) -> Read<()> {
         match kind {
             1 => self.is_of_clean_stop = body.array::<9>()?[8] != 0,
             2 => self.read_message(body)?,
             3 => self.read_delivery(body)?,
-            4 => self.retained.push(self.known_message(body.u64()?)?),
+            4 => self.retained.extend(Some(body.u64()?).filter(|number| self.messages.contains_key(number))),
             5 => self.read_subscription(body)?,
             6 => self.read_session(body, format)?,
-            _ => return Err("a chunk is of no known kind"),
+            _ => return Err("unknown record type"),
         }
         Ok(())
-    }
-
-    fn known_message(&self, number: u64) -> Read<u64> {
-        if self.messages.contains_key(&number) { Ok(number) } else { Err("a message that is referred to is missing") }
-    }
-
-    fn known_session(&mut self, client_id: &str) -> Read<&mut Session<'f>> {
-        self.sessions.get_mut(client_id).ok_or("a session that is referred to is missing")
     }
 
     fn read_message(&mut self, mut body: Rest<'f>) -> Read<()> {
@@ -222,47 +296,52 @@ impl<'f> Database<'f> {
         let qos = body.qos()?;
         body.take(1 + sender_len)?;
         let topic = body.text(topic_len)?;
+        topic::check_topic(topic).map_err(|_| "message with an invalid topic")?;
         let payload = body.take(payload_len as usize)?;
-        let properties = Properties::of_message(body.properties()?).map_err(|_| "a message has invalid properties")?;
+        let mut properties = Properties::default();
+        let result = add_properties(&mut properties, body.properties()?);
         self.messages.insert(number, Message { topic, payload, properties, qos, expires_unix_s });
-        Ok(())
+        result
     }
 
     fn read_delivery(&mut self, mut body: Rest<'f>) -> Read<()> {
-        let message = self.known_message(body.u64()?)?;
+        let message = body.u64()?;
         let packet_id = body.u16()?;
         let client_len = body.u16()?;
         let qos = body.qos()?;
         let [state, retain_and_dup, direction] = body.array()?;
-        let client_id = body.text(client_len)?;
+        let client_id = body.client_id(client_len)?;
         let subscription_id = match body.properties()? {
-            [SUBSCRIPTION_IDENTIFIER, value @ ..] => Some(Rest(value).varint()?),
+            [SUBSCRIPTION_IDENTIFIER, value @ ..] => Some(Rest(value).varint()?).filter(|id| *id > 0),
             _ => None,
         };
         let is_duplicate = retain_and_dup & 0x0F != 0;
-        // The states are those of mosquitto's `mosquitto_msg_state`.
+        // The states are those of mosquitto's `mosquitto_msg_state`. In any other state, sending again loses nothing.
         let phase = match (direction, state) {
             (0, _) => Phase::Incoming,
-            (1, 6 | 9) => Phase::Released,
-            (1, 3 | 5) => Phase::Sent,
-            (1, 2 | 4 | 11) if is_duplicate => Phase::Sent,
-            (1, 1 | 2 | 4 | 11) => Phase::Unsent,
-            _ => return Err("a delivery is in no known state"),
+            _ if qos == 0 || packet_id == 0 => Phase::Unsent,
+            (_, 6 | 9) => Phase::Released,
+            (_, 3 | 5) => Phase::Sent,
+            (_, 2 | 4 | 11) if is_duplicate => Phase::Sent,
+            _ => Phase::Unsent,
         };
         let delivery = Delivery { message, packet_id, qos, retain: retain_and_dup >> 4 != 0, phase, subscription_id };
-        self.known_session(client_id)?.deliveries.push(delivery);
+        if self.messages.contains_key(&message) {
+            self.sessions.entry(client_id).or_default().deliveries.push(delivery);
+        }
         Ok(())
     }
 
     fn read_subscription(&mut self, mut body: Rest<'f>) -> Read<()> {
-        let id = Some(body.u32()?).filter(|id| *id > 0);
+        let id = Some(body.u32()?).filter(|id| (1..=VARINT_MAX).contains(id));
         let client_len = body.u16()?;
         let filter_len = body.u16()?;
         let qos = body.qos()?;
         let [options, _, _] = body.array()?;
-        let client_id = body.text(client_len)?;
+        let client_id = body.client_id(client_len)?;
         let filter = body.text(filter_len)?;
-        self.known_session(client_id)?.subscriptions.push(Subscription { filter, qos, options, id });
+        topic::check_filter(filter).map_err(|_| "subscription with an invalid topic filter")?;
+        self.sessions.entry(client_id).or_default().subscriptions.push(Subscription { filter, qos, options, id });
         Ok(())
     }
 
@@ -275,7 +354,8 @@ impl<'f> Database<'f> {
         // The padding depends on the processor.
         let padding = body.0.len().saturating_sub(usize::from(client_len) + usize::from(user_len));
         body.take(padding)?;
-        self.sessions.insert(body.text(client_len)?, Session { expiry_s, ends_unix_s, ..Session::default() });
+        let session = self.sessions.entry(body.client_id(client_len)?).or_default();
+        (session.expiry_s, session.ends_unix_s) = (expiry_s, ends_unix_s);
         Ok(())
     }
 }

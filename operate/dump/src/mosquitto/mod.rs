@@ -5,24 +5,25 @@
 //! the session, and receives only what it may read.
 
 mod file;
+#[cfg(test)]
+mod tests;
 
 use std::{
     borrow::Cow,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use primer_broker::schema::SubscriptionRecord;
+use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};
 
 pub use self::file::DatabaseError;
 use self::file::{Database, Delivery, Phase};
 use super::{
     dump::Writer,
-    format::{Base64, Destination, Message, Properties, Session},
+    format::{Base64, Destination, Message, Session},
+    queue_lines::{Queue, QueuePlace, Sent, Text},
 };
-
-/// Prefix of the client identifier under which a bridge of mosquitto keeps its own session.
-const OF_BRIDGES: &str = "local.";
 
 /// Database of mosquitto as a dump.
 #[derive(Debug, Default)]
@@ -37,6 +38,10 @@ pub struct Converted {
     pub waiting: usize,
     /// Number of retained messages.
     pub retained: usize,
+    /// Number of messages in the outbox of each bridge, by the name of the bridge.
+    pub outboxes: BTreeMap<String, usize>,
+    /// Client identifiers of the imported sessions that have waiting messages, and subscribe like a bridge.
+    pub possible_bridges: Vec<String>,
     /// A sentence for each thing that the dump may lack.
     pub omissions: Vec<String>,
 }
@@ -53,16 +58,19 @@ struct Turn {
 
 /// Converts the bytes of a `mosquitto.db`. `program` is the version for the first line of the dump.
 ///
+/// mosquitto keeps the outbox of a bridge as a session. `bridge_of` returns the name of the bridge that has a client
+/// identifier, if any.
+///
 /// # Errors
 /// The file is no such database, has an unknown format, or is damaged.
-pub fn convert_mosquitto(file: &[u8], program: &str, now: SystemTime) -> Result<Converted, DatabaseError> {
+pub fn convert_mosquitto<'b>(
+    file: &[u8],
+    bridge_of: impl Fn(&str) -> Option<&'b str>,
+    program: &str,
+    now: SystemTime,
+) -> Result<Converted, DatabaseError> {
     let database = Database::read(file)?;
-    let mut converted = Converted::default();
-    if !database.is_of_clean_stop {
-        let says = "mosquitto was still running when it wrote this file, which lacks all that came later: stop \
-                    mosquitto, and import the file again";
-        converted.omissions.push(says.to_owned());
-    }
+    let mut converted = Converted { omissions: omissions(&database), ..Converted::default() };
     let mut dump = Vec::new();
     let mut unseen = |_: &super::Progress| {};
     let mut writer = Writer::new(&mut dump, &mut unseen);
@@ -71,13 +79,30 @@ pub fn convert_mosquitto(file: &[u8], program: &str, now: SystemTime) -> Result<
     let now_unix_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let mut destinations = BTreeMap::<Turn, Vec<Destination>>::new();
     for (client_id, session) in &database.sessions {
-        converted.omissions.extend(omission_of(client_id, session));
-        if !client_id.starts_with(OF_BRIDGES) {
-            writer.session(session_line(client_id, session, now_unix_s));
-            converted.sessions += 1;
-            converted.subscriptions += session.subscriptions.len();
-            converted.waiting += add_waiting(client_id, session, &mut destinations);
+        if let Some(bridge) = bridge_of(client_id) {
+            let count = converted.outboxes.entry(bridge.to_owned()).or_default();
+            // A remote that has not seen the PUBREL may not have delivered the message, so it is sent again too.
+            for (turn, delivery) in turns(session, |phase| phase != Phase::Incoming) {
+                let topic = database.messages[&delivery.message].topic;
+                destinations.entry(turn).or_default().push(in_outbox(bridge, *count, topic, delivery, now_unix_s));
+                *count += 1;
+            }
+            continue;
         }
+        let waiting = add_waiting(client_id, session, &mut destinations);
+        let is_as_bridge = |one: &file::Subscription<'_>| one.no_local() && one.retain_as_published();
+        if waiting > 0 && session.subscriptions.iter().all(is_as_bridge) {
+            converted.possible_bridges.push((*client_id).to_owned());
+        }
+        let line = session_line(client_id, session, now_unix_s);
+        converted.sessions += 1;
+        converted.subscriptions += line.subscriptions.len();
+        converted.waiting += waiting;
+        writer.session(line);
+    }
+    converted.outboxes.retain(|_, count| *count > 0);
+    for (bridge, count) in &converted.outboxes {
+        writer.queue(Queue { name: format!("{OF_BRIDGES}{bridge}"), next: *count as u64, ..Queue::default() });
     }
     for (position, message) in (0..).zip(database.retained.iter().copied()) {
         let retained = Destination::Retained { position, qos: database.messages[&message].qos, stamp: None };
@@ -91,7 +116,7 @@ pub fn convert_mosquitto(file: &[u8], program: &str, now: SystemTime) -> Result<
             sequence,
             topic: Cow::Borrowed(message.topic),
             payload: Base64(Cow::Borrowed(message.payload)),
-            properties: Properties::of(message.properties),
+            properties: message.properties.clone(),
             expires_unix_ms: message.expires_unix_s.map(|seconds| seconds.saturating_mul(1000)),
             to,
         });
@@ -100,16 +125,27 @@ pub fn convert_mosquitto(file: &[u8], program: &str, now: SystemTime) -> Result<
     Ok(Converted { dump, ..converted })
 }
 
-/// Returns the sentence about messages of a session that have no place in Primer.
-fn omission_of(client_id: &str, session: &file::Session<'_>) -> Option<String> {
-    let is_of_bridge = client_id.starts_with(OF_BRIDGES);
-    let is_left_out = |delivery: &&Delivery| is_of_bridge || delivery.phase == Phase::Incoming;
-    let count = Some(session.deliveries.iter().filter(is_left_out).count()).filter(|count| *count > 0)?;
-    let why = match is_of_bridge {
-        true => "wait for this bridge: run mosquitto until it has sent them",
-        false => "were published at QoS 2 and not yet released: run mosquitto until this client has connected again",
-    };
-    Some(format!("{count} messages of {client_id:?} are left out. They {why}"))
+/// Returns a sentence for each thing in the database that cannot be imported.
+fn omissions(database: &Database<'_>) -> Vec<String> {
+    let mut all = Vec::new();
+    if !database.is_of_clean_stop {
+        let text = "mosquitto was still running when it wrote this file, so later changes are missing\n\
+                    hint: stop mosquitto, and import the file again";
+        all.push(text.to_owned());
+    }
+    for (problem, (count, offset)) in &database.problems {
+        all.push(format!("skipped {count} records, the first at byte {offset}: {problem}"));
+    }
+    for (client_id, session) in &database.sessions {
+        let count = session.deliveries.iter().filter(|delivery| delivery.phase == Phase::Incoming).count();
+        if count > 0 {
+            all.push(format!(
+                "skipped {count} messages that {client_id:?} has published at QoS 2 and not yet released\n\
+                 hint: run mosquitto until this client has reconnected"
+            ));
+        }
+    }
+    all
 }
 
 fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -> Session<'static> {
@@ -119,8 +155,8 @@ fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -
     let subscription = |one: &file::Subscription<'_>| {
         let record = SubscriptionRecord {
             qos: one.qos.into(),
-            no_local: one.options & 0b100 != 0,
-            retain_as_published: one.options & 0b1000 != 0,
+            no_local: one.no_local(),
+            retain_as_published: one.retain_as_published(),
             id: one.id,
             ..SubscriptionRecord::default()
         };
@@ -140,25 +176,58 @@ fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -
     }
 }
 
-/// Adds a session to the destinations of the messages that wait for it. Returns their number.
-fn add_waiting(client_id: &str, session: &file::Session<'_>, all: &mut BTreeMap<Turn, Vec<Destination>>) -> usize {
-    let waiting = session.deliveries.iter().filter(|one| matches!(one.phase, Phase::Unsent | Phase::Sent));
+/// Returns the deliveries of a session that are in a wanted phase, each with its place in the dump.
+fn turns<'s>(
+    session: &'s file::Session<'_>,
+    is_wanted: fn(Phase) -> bool,
+) -> impl Iterator<Item = (Turn, &'s Delivery)> {
+    let wanted = session.deliveries.iter().filter(move |delivery| is_wanted(delivery.phase));
     let mut youngest = 0;
-    for (position, delivery) in (0..).zip(waiting.clone()) {
-        let Delivery { message, packet_id, qos, retain, phase, subscription_id } = *delivery;
+    (0..).zip(wanted).map(move |(position, delivery)| {
+        let message = delivery.message;
         let is_in_turn = message > youngest;
         youngest = youngest.max(message);
-        let turn = Turn { behind: youngest, position: if is_in_turn { 0 } else { position }, message };
+        (Turn { behind: youngest, position: if is_in_turn { 0 } else { position }, message }, delivery)
+    })
+}
+
+/// Adds a session to the destinations of the messages that wait for it. Returns their number.
+fn add_waiting(client_id: &str, session: &file::Session<'_>, all: &mut BTreeMap<Turn, Vec<Destination>>) -> usize {
+    // mosquitto numbers the messages as it queues them, so the identifiers repeat in a long queue.
+    let released = session.deliveries.iter().filter(|delivery| delivery.phase == Phase::Released);
+    let mut packet_ids = BTreeSet::from_iter(released.map(|delivery| delivery.packet_id));
+    let mut count = 0;
+    for (turn, delivery) in turns(session, |phase| matches!(phase, Phase::Unsent | Phase::Sent)) {
+        let Delivery { packet_id, qos, retain, phase, subscription_id, .. } = *delivery;
         all.entry(turn).or_default().push(Destination::Session {
             client_id: client_id.to_owned(),
-            position,
+            position: count as u64,
             qos,
             retain,
             ids: Vec::from_iter(subscription_id),
             share: None,
-            packet_id: (phase == Phase::Sent).then_some(packet_id),
+            packet_id: (phase == Phase::Sent && packet_ids.insert(packet_id)).then_some(packet_id),
             message_id: None,
         });
+        count += 1;
     }
-    waiting.count()
+    count
+}
+
+fn in_outbox(bridge: &str, position: usize, topic: &str, delivery: &Delivery, now_unix_s: u64) -> Destination {
+    Destination::Queue(QueuePlace {
+        name: format!("{OF_BRIDGES}{bridge}"),
+        position: position as u64,
+        priority: PRIORITY_DEFAULT,
+        published_unix_ms: now_unix_s * 1000,
+        due_unix_ms: None,
+        expires_unix_ms: None,
+        publisher: None,
+        key: Some(Text(topic.as_bytes().into())),
+        id: None,
+        dead: None,
+        user: None,
+        sent: Some(Sent { qos: delivery.qos, retain: delivery.retain, hops: 0 }),
+        message_id: None,
+    })
 }
