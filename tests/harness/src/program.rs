@@ -146,7 +146,8 @@ pub fn signal(child: &std::process::Child, signal: Signal) {
 }
 
 /// Returns the root of the workspace, two folders above this package.
-pub(crate) fn workspace() -> PathBuf {
+#[must_use]
+pub fn workspace() -> PathBuf {
     let mut dir = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     dir.pop();
     dir.pop();

@@ -146,6 +146,17 @@ pub fn connect_level(buf: &[u8]) -> Option<u8> {
     connect::level(rest.get(len..)?)
 }
 
+/// Returns the length of the last packet in a sequence of encoded packets. Reads only their fixed headers.
+#[must_use]
+pub fn last_packet_len(mut packets: &[u8]) -> usize {
+    while let Some(varint::Read::Value { value, len, .. }) = packets.get(1..).map(varint::read)
+        && let Some(rest @ [_, ..]) = packets.get(1 + len + value as usize..)
+    {
+        packets = rest;
+    }
+    packets.len()
+}
+
 /// Appends the encoding of `packet` to `out`. Before 5.0, properties are omitted, and reason codes too
 /// where the packet has none.
 ///

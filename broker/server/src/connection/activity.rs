@@ -32,6 +32,8 @@ pub(super) struct Activity {
     /// Output taken from the session, partly written.
     pub(super) writing: Vec<u8>,
     pub(super) written: usize,
+    /// Length of the last packet in `writing` if that packet is written separately, and otherwise 0.
+    pub(super) last_packet_len: usize,
     /// Answers of other nodes that `writing` waits for.
     pub(super) gate: Option<Arc<Confirmation>>,
     /// True if the stream may still buffer written bytes.
@@ -120,6 +122,7 @@ impl Activity {
             pending,
             writing,
             written: _,
+            last_packet_len: _,
             gate,
             is_unflushed,
             is_blocked,

@@ -265,6 +265,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             state.traffic.bytes += bytes as u64;
             self.activity.gate = replicas::take_gate(&self.hub, &mut state);
             drop(state);
+            if self.counted.listener().has_tls() {
+                self.activity.last_packet_len = codec::last_packet_len(&self.activity.writing);
+            }
             self.trace(&self.activity.writing);
         }
     }
@@ -285,7 +288,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Poll::Pending;
         }
         while let Some(rest) = activity.writing.get(activity.written..).filter(|rest| !rest.is_empty()) {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, rest))? {
+            // Clients such as Home Assistant read one packet each time their socket is readable. Once TLS has read a
+            // record, the packets in it no longer make the socket readable. A write of its own gives the last packet a
+            // record of its own, which stays in the socket until the client has handled all others.
+            let before_last = rest.len().saturating_sub(activity.last_packet_len);
+            let part = if before_last > 0 { &rest[..before_last] } else { rest };
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, part))? {
                 0 => return Poll::Ready(Err(io::Error::other("the socket takes no more bytes"))),
                 n => {
                     activity.written += n;

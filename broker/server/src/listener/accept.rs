@@ -167,7 +167,7 @@ async fn open<S: Stream + 'static>(
         return Some(begin(hub, stream, admitted, counted).await);
     }
     // The connection notices by itself if the stream has failed.
-    let _ = timeout_at(deadline, stream.write_all(&[ACCEPTANCE])).await;
+    let _ = timeout_at(deadline, async { stream.write_all(&[ACCEPTANCE]).await.and(stream.flush().await) }).await;
     let stream: Box<dyn Stream> = Box::new(Inflating::new(stream));
     tokio::spawn(ConnectionTask::Open(begin(hub, stream, admitted, counted).await));
     None

@@ -76,6 +76,10 @@ impl Listener {
         Ok(Self { options, tls, lineage: Arc::clone(&self.lineage) })
     }
 
+    pub(crate) const fn has_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
     /// Makes the options of this listener those by which the clients of its predecessors are judged.
     pub(crate) fn succeed(&self) {
         *self.lineage.present.lock() = Some(self.options.clone());

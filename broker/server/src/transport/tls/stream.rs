@@ -1,7 +1,7 @@
 //! Byte stream inside TLS.
 
 use std::{
-    io::{self, IoSlice},
+    io::{self, IoSlice, Write},
     pin::Pin,
     task::{Context, Poll},
 };
@@ -12,6 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 ///
 /// Most devices close the socket without a `close_notify`. This counts as a normal close, because every MQTT packet
 /// contains its own length. Shutting down the stream sends a `close_notify`.
+///
+/// Each write begins a new record. Records are buffered until a flush or until the buffer is full, so that consecutive
+/// writes share a system call.
 #[derive(Debug)]
 pub struct TlsStream<S> {
     inner: tokio_rustls::server::TlsStream<S>,
@@ -55,7 +58,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for TlsStream<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TlsStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().inner).poll_write(cx, bytes)
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -63,7 +66,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TlsStream<S> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().inner).poll_write_vectored(cx, slices)
+        let inner = &mut self.get_mut().inner;
+        match inner.get_mut().1.writer().write_vectored(slices)? {
+            0 => Pin::new(inner).poll_write_vectored(cx, slices),
+            buffered => Poll::Ready(Ok(buffered)),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {
