@@ -36,6 +36,6 @@ pub use self::{
     grant::{Grant, GrantError, Issuer},
     login_backoff::{Guess, Guesses, Lane, Source},
     passwords::{Hash, Kind, PasswordFileError, Passwords, Scratch},
-    preset::Preset,
+    preset::{Preset, PresetError},
     rights::Rights,
 };

@@ -1,5 +1,6 @@
-//! Named sets of rights for new users. A set becomes ordinary rules, so no check ever has to know about sets.
+//! Named sets of permissions for users. A set becomes ordinary rules, so no check ever has to know about sets.
 
+use primer_core::topic::check_topic;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -7,10 +8,10 @@ use crate::{
     acl::{self, Access},
 };
 
-/// Rules, in which `%u` stands for the user name.
+/// Rules, in which `%t` stands for the topic of the device.
 type Rules = &'static [(Access, &'static str)];
 
-const OWN_TOPICS: Rules = &[(Access::Both, "devices/%u/#"), (Access::Both, "$aws/things/%u/#")];
+const OWN_TOPICS: Rules = &[(Access::Both, "devices/%t/#"), (Access::Both, "$aws/things/%t/#")];
 const READ_TOPICS: Rules = &[(Access::Read, "#")];
 const ALL_TOPICS: Rules = &[(Access::Both, "#")];
 const STATUS: Rules = &[(Access::Read, "$SYS/#"), (Access::Read, "$device/#"), (Access::Read, "$sparkplug/#")];
@@ -27,13 +28,51 @@ const SERVICES: Rules = &[
 ];
 const COMMANDS: Rules = &[(Access::Both, "$CONTROL/#")];
 
-/// Named set of rights.
+// The default topics of each firmware, from its MQTT documentation. If an MQTT 3.1.1 client publishes to a topic that
+// is missing here, it is disconnected.
+const TASMOTA: Rules = &[
+    (Access::Write, "tele/%t/#"),
+    (Access::Write, "stat/%t/#"),
+    // Tasmota clears its own retained commands by publishing to them.
+    (Access::Both, "cmnd/%t/#"),
+    (Access::Read, "cmnd/tasmotas/#"),
+    // The third level is the MAC address.
+    (Access::Write, "tasmota/discovery/+/+"),
+];
+const SHELLY: Rules = &[
+    (Access::Both, "%t/#"),
+    // The caller of a remote procedure chooses the first level of the response's topic.
+    (Access::Write, "+/rpc"),
+    // First-generation devices put all their topics below `shellies`.
+    (Access::Both, "shellies/%t/#"),
+    (Access::Write, "shellies/announce"),
+    (Access::Read, "shellies/command"),
+];
+const ESPHOME: Rules = &[
+    (Access::Both, "%t/#"),
+    (Access::Write, "homeassistant/+/%t/#"),
+    (Access::Write, "esphome/discover/%t"),
+    (Access::Read, "esphome/discover"),
+    (Access::Read, "esphome/ping/%t"),
+];
+// Zigbee2MQTT also reads the discovery topics, to remove outdated entities. Before 2.0, it watched `hass/status`.
+const ZIGBEE2MQTT: Rules = &[(Access::Both, "%t/#"), (Access::Both, "homeassistant/#"), (Access::Read, "hass/status")];
+
+/// Named set of permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Preset {
     /// The topics below `devices/NAME`, and the twin of that name.
     Sensor,
+    /// The default topics of one Tasmota device.
+    Tasmota,
+    /// The default topics of one Shelly device, of any generation.
+    Shelly,
+    /// The default topics of one ESPHome device.
+    Esphome,
+    /// The default topics of Zigbee2MQTT, and Home Assistant's discovery topics.
+    Zigbee2mqtt,
     /// Reading of all topics, and of the state of the broker and its devices.
     Viewer,
     /// All topics, and no queue or log.
@@ -44,24 +83,65 @@ pub enum Preset {
     Admin,
 }
 
+/// Reason why a [`Preset`] cannot be applied.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PresetError {
+    /// The user name is needed as a topic level, and is not valid as one.
+    #[error("user name {0:?} is not a valid topic level: it must not contain +, #, /, %u or %c, or start with $")]
+    InvalidName(String),
+    /// The topic would grant more than one device's topics.
+    #[error("invalid device topic {0:?}: it must not be empty, contain +, #, %u or %c, start with $, or end with /")]
+    InvalidTopic(String),
+    /// A topic was given for a set that doesn't depend on one.
+    #[error("a topic can only be specified with the sets sensor, tasmota, shelly, esphome and zigbee2mqtt")]
+    UnexpectedTopic,
+}
+
 impl Preset {
-    /// Returns the rules for a user; `None` if the name has to be a level of a topic, and cannot be one.
+    /// Returns the topic that a device with this user name is expected to use, or `None` if the set isn't limited to
+    /// one device.
     #[must_use]
-    pub fn rules(self, user: &str) -> Option<Vec<AclRule>> {
+    pub const fn default_topic(self, user: &str) -> Option<&str> {
+        match self {
+            Self::Sensor | Self::Tasmota | Self::Shelly | Self::Esphome => Some(user),
+            Self::Zigbee2mqtt => Some("zigbee2mqtt"),
+            Self::Viewer | Self::Device | Self::App | Self::Admin => None,
+        }
+    }
+
+    /// Returns the rules for a user. `topic` replaces the [default topic](Self::default_topic).
+    ///
+    /// # Errors
+    /// Fails if the topic, or the user name in its place, would make the rules match other devices' topics.
+    pub fn rules(self, user: &str, topic: Option<&str>) -> Result<Vec<AclRule>, PresetError> {
+        let is_literal = |topic: &str| {
+            check_topic(topic).is_ok() && !acl::has_names(topic) && !topic.starts_with('$') && !topic.ends_with('/')
+        };
+        let device = match (self.default_topic(user), topic) {
+            (None, None) => "",
+            (None, Some(_)) => return Err(PresetError::UnexpectedTopic),
+            (Some(_), Some(topic)) if is_literal(topic) => topic,
+            (Some(_), Some(topic)) => return Err(PresetError::InvalidTopic(topic.to_owned())),
+            (Some(name), None) if is_literal(name) && !name.contains(acl::WIDE) => name,
+            (Some(name), None) => return Err(PresetError::InvalidName(name.to_owned())),
+        };
         let parts: &[Rules] = match self {
-            Self::Sensor if user.contains(acl::WIDE) || acl::has_names(user) => return None,
             Self::Sensor => &[OWN_TOPICS],
+            Self::Tasmota => &[TASMOTA],
+            Self::Shelly => &[SHELLY],
+            Self::Esphome => &[ESPHOME],
+            Self::Zigbee2mqtt => &[ZIGBEE2MQTT],
             Self::Viewer => &[READ_TOPICS, STATUS],
             Self::Device => &[ALL_TOPICS],
             Self::App => &[ALL_TOPICS, STATUS, SERVICES],
             Self::Admin => &[ALL_TOPICS, STATUS, SERVICES, COMMANDS],
         };
-        let rule = |(access, topic): (Access, &str)| AclRule {
-            who: AclSubject::User,
-            name: Some(user.to_owned()),
-            access,
-            topic: topic.replace("%u", user),
-        };
-        Some(parts.concat().into_iter().map(rule).collect())
+        let topics = parts.concat().into_iter().map(|(access, topic)| (access, topic.replace("%t", device)));
+        // Tasmota's default topic and its fallback topic both end with the last six digits of the MAC address.
+        let mac_digits = device.strip_prefix("tasmota_").filter(|_| self == Self::Tasmota);
+        let fallback = mac_digits.map(|digits| (Access::Read, format!("cmnd/DVES_{digits}_fb/#")));
+        let rule = |(access, topic)| AclRule { who: AclSubject::User, name: Some(user.to_owned()), access, topic };
+        Ok(topics.chain(fallback).map(rule).collect())
     }
 }

@@ -10,7 +10,7 @@ use clap::{
 use primer::internal::frontend::Command;
 use primer_broker::commands::access::{
     Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
-    GetAccess, GetRights, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement,
+    GetAccess, GetRights, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement, SetRights,
 };
 use serde_json::json;
 
@@ -35,14 +35,28 @@ pub(crate) enum User {
     },
     /// Create a user. Asks for the password, or reads it from standard input.
     Create {
-        /// Set of rights for the user. Without one, the user may do only what `primer acl create` allows.
+        /// Set of permissions for the user. Without one, the user may do only what `primer acl create` allows.
         #[arg(long, value_name = "SET", value_parser = presets(), conflicts_with = "file")]
         rights: Option<Preset>,
         #[command(flatten)]
+        device: Device,
+        #[command(flatten)]
         login: Login,
     },
+    /// Replace the permissions of a user with another set. Rules that deny access are kept.
+    #[command(disable_help_flag = true)]
+    Update {
+        /// User name.
+        name: String,
+        /// New set of permissions.
+        #[arg(long, value_name = "SET", value_parser = presets())]
+        rights: Preset,
+        #[command(flatten)]
+        device: Device,
+        #[command(flatten)]
+        target: Target,
+    },
     /// Change the password of a user, and disconnect the user's clients.
-    #[command(visible_alias = "update")]
     Passwd(Login),
     /// Delete a user with its rights, and disconnect the user's clients.
     Rm {
@@ -119,6 +133,14 @@ pub(crate) struct Login {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct Device {
+    /// Topic that is configured in the device: Tasmota's "Topic", Shelly's ID or "MQTT prefix", ESPHome's name, or
+    /// Zigbee2MQTT's base topic [default: the user name; for zigbee2mqtt, "zigbee2mqtt"].
+    #[arg(long, requires = "rights")]
+    topic: Option<String>,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct Switch {
     /// New state.
     #[arg(value_parser = ["on", "off"])]
@@ -175,11 +197,15 @@ pub(crate) fn user(what: &User) -> anyhow::Result<()> {
         User::Create { login: Login { name, hashing, users: Users { file: Some(file), .. }, .. }, .. } => {
             passwd::create(file, name, hashing)
         }
-        User::Create { rights, login } => change(
-            &login.users.target,
-            &CreateUser { rights: *rights, ..login.request()? },
-            &format!("the user {} is created", login.name),
-        ),
+        User::Create { rights, device, login } => {
+            let request = CreateUser { rights: *rights, topic: device.topic.clone(), ..login.request()? };
+            let hint = rights.map(|rights| device.hint(&login.name, rights)).unwrap_or_default();
+            change(&login.users.target, &request, &format!("the user {} is created{hint}", login.name))
+        }
+        User::Update { name, rights, device, target } => {
+            let request = SetRights { name: name.clone(), rights: *rights, topic: device.topic.clone() };
+            change(target, &request, &format!("updated the permissions of {name}{}", device.hint(name, *rights)))
+        }
         User::Passwd(Login { name, hashing, users: Users { file: Some(file), .. }, .. }) => {
             passwd::change(file, name, hashing)
         }
@@ -218,7 +244,21 @@ impl Login {
             Some(hash) => hash.clone(),
             None => self.hashing.ask()?.to_string(),
         };
-        Ok(CreateUser { name: self.name.clone(), password: None, password_hash: Some(hash), rights: None })
+        Ok(CreateUser { name: self.name.clone(), password: None, password_hash: Some(hash), rights: None, topic: None })
+    }
+}
+
+impl Device {
+    /// Returns a line with the topic that a firmware's set assumes, or an empty string if nothing was assumed.
+    fn hint(&self, user: &str, rights: Preset) -> String {
+        let assumed = rights.default_topic(user).filter(|_| self.topic.is_none() && rights != Preset::Sensor);
+        let set = format!("{rights:?}").to_lowercase();
+        assumed.map_or_else(String::new, |topic| {
+            format!(
+                "\nhint: the device's topic must be {topic:?}; otherwise run `primer user update {user} --rights {set} \
+                 --topic TOPIC`"
+            )
+        })
     }
 }
 
@@ -252,6 +292,10 @@ fn access(word: String) -> anyhow::Result<Access> {
 fn presets() -> impl TypedValueParser<Value = Preset> {
     let all = [
         ("sensor", "the topics below devices/NAME, and its own twin"),
+        ("tasmota", "the default topics of one Tasmota device"),
+        ("shelly", "the default topics of one Shelly device"),
+        ("esphome", "the default topics of one ESPHome device"),
+        ("zigbee2mqtt", "the default topics of Zigbee2MQTT, and Home Assistant discovery"),
         ("viewer", "read all topics"),
         ("device", "read and write all topics, and no queue or log"),
         ("app", "all topics, queues, logs and twins"),

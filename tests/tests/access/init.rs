@@ -3,6 +3,7 @@
 use primer_harness::{
     Broker, Client, peers, program,
     ran::{self, against},
+    wire::{Connect, Will},
 };
 
 use super::{
@@ -121,7 +122,68 @@ fn each_set_of_rights_has_its_bounds() {
         let topics = ["devices/a-sensor/t", "door/open", "$queue/jobs", "$CONTROL/queue/v1"];
         assert_eq!(may_write(&mut client, topics), [0, 1, 2, 3].map(|topic| topic < allowed), "{set}");
     }
-    add_user(&broker, &["+", "--rights", "sensor"]).failed(1, &["leave out +"]);
+    add_user(&broker, &["+", "--rights", "sensor"]).failed(1, &["is not a valid topic level"]);
+}
+
+/// Regression: `init` recommended the set `sensor`, which locked out every Tasmota plug because of its will.
+#[test]
+fn firmware_sets_admit_default_topics_only() {
+    let place = Place::new();
+    let broker = site(&place);
+    // The set and its options, the topics that the device publishes to (first its will), and its subscriptions.
+    let devices = [
+        (
+            "tasmota --topic tasmota_A1B2C3",
+            "tele/tasmota_A1B2C3/LWT stat/tasmota_A1B2C3/RESULT cmnd/tasmota_A1B2C3/POWER \
+             tasmota/discovery/C82B96A1B2C3/config",
+            "cmnd/tasmota_A1B2C3/# cmnd/tasmotas/# cmnd/DVES_A1B2C3_fb/#",
+        ),
+        (
+            "shelly --topic shellyplus1-a803",
+            "shellyplus1-a803/online shellyplus1-a803/events/rpc caller/rpc shellies/announce",
+            "shellyplus1-a803/rpc shellyplus1-a803/command/switch:0 shellies/command",
+        ),
+        ("shelly --topic shelly1-B929", "shellies/shelly1-B929/online", "shellies/shelly1-B929/relay/0/command"),
+        (
+            "esphome --topic porch",
+            "porch/status porch/debug homeassistant/sensor/porch/temperature/config esphome/discover/porch",
+            "porch/switch/lamp/command esphome/discover esphome/ping/porch",
+        ),
+        (
+            "zigbee2mqtt",
+            "zigbee2mqtt/bridge/state zigbee2mqtt/lamp homeassistant/light/0x01/light/config",
+            "zigbee2mqtt/# homeassistant/# homeassistant/status",
+        ),
+    ];
+    for (number, (set, topics, filters)) in devices.into_iter().enumerate() {
+        let name = format!("device{number}");
+        add_user(&broker, &Vec::from_iter([&*name, "--rights"].into_iter().chain(set.split(' ')))).text();
+        let will = Will::new(topics.split(' ').next().expect("a topic"), b"offline");
+        let mut device = Client::open(broker.addr(), &Connect { will: Some(will), ..login(&name, &name, "secret") });
+        topics.split(' ').for_each(|topic| assert_eq!(may_write(&mut device, [topic]), [true], "{topic}"));
+        filters.split(' ').for_each(|filter| assert_eq!(device.subscribe(filter, 1), 1, "{filter}"));
+        let foreign = ["door/open", "cmnd/other/POWER", "shellies/other/command", "$queue/jobs"];
+        assert_eq!(may_write(&mut device, foreign), [false; 4], "{set}");
+    }
+    add_user(&broker, &["wide", "--rights", "esphome", "--topic", "+"]).failed(1, &["invalid device topic"]);
+}
+
+#[test]
+fn user_update_replaces_grants_and_keeps_denials() {
+    let place = Place::new();
+    let mut broker = site(&place);
+    add_user(&broker, &["plug", "--rights", "sensor"]).text();
+    against(&broker, "acl create --user plug deny tele/plug/secret").text();
+    let mut plug = Client::open(broker.addr(), &login("plug", "plug", "secret"));
+    let topics = ["devices/plug/t", "tele/plug/STATE", "tele/plug/secret"];
+    assert_eq!(may_write(&mut plug, topics), [true, false, false]);
+    against(&broker, "user update plug --rights tasmota").said(0, &["removed these rules of plug"]);
+    assert_eq!(may_write(&mut plug, topics), [false, true, false]);
+    against(&broker, "user update plgu --rights tasmota").failed(1, &["no user"]);
+    against(&broker, "user update plug --rights app --topic x").failed(1, &["a topic can only be specified"]);
+    broker.restart();
+    let mut plug = Client::open(broker.addr(), &login("plug", "plug", "secret"));
+    assert_eq!(may_write(&mut plug, topics), [false, true, false]);
 }
 
 /// Regression: `config check` said `ok` beside a broken file.

@@ -24,7 +24,8 @@ use crate::{
     accounts::{TABLE, apply, follow_cluster, markers, new_node},
     commands::access::{
         AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
-        GetAccess, GetRights, HANDLER, ImportFiles, RemoveAclRule, Requirement, SetPassword, SetRequirement,
+        GetAccess, GetRights, HANDLER, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement,
+        SetRights,
     },
     limits::{MANAGED_RULES_MAX, MANAGED_USERS_MAX, USER_NAME_BYTES_MAX},
     session::hub::Hub,
@@ -72,6 +73,7 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
         .on(import_files)
         .on(create_user)
         .on(set_password)
+        .on(set_rights)
         .on(delete_user)
         .on(add_rule)
         .on(remove_rule)
@@ -140,6 +142,12 @@ impl Context {
             return Ok(());
         }
         Err(CommandError::not_found(format!("there is no user {name:?}: `primer user ls` lists the users")))
+    }
+
+    /// Returns the rules that grant access to one user by name.
+    fn grants_of(&self, name: &str) -> Vec<AclRule> {
+        let is_of_user = |rule: &&AclRule| rule.who == AclSubject::User && rule.name.as_deref() == Some(name);
+        self.guard.accounts().rules().filter(is_of_user).filter(|rule| rule.access != Access::Deny).cloned().collect()
     }
 
     fn check_room(&self, new_users: usize, new_rules: usize) -> Result<(), String> {
@@ -257,7 +265,9 @@ async fn create_user(context: Context, request: CreateUser) -> Result<AccessChan
     let mut rules = Vec::new();
     if let Some(preset) = request.rights {
         context.check_source(Requirement::Rule)?;
-        rules = preset.rules(&name).ok_or("the name of a sensor is a level of its topics: leave out +, #, / and %")?;
+        rules = rules_of(preset, &name, request.topic.as_deref())?;
+    } else if request.topic.is_some() {
+        return Err("`topic` requires `rights`".into());
     }
     let hash = hash_of(request).await?;
     context.check_source_of_user(&name)?;
@@ -284,8 +294,8 @@ async fn create_user(context: Context, request: CreateUser) -> Result<AccessChan
 }
 
 async fn set_password(context: Context, SetPassword(request): SetPassword) -> Result<AccessChanged, CommandError> {
-    if request.rights.is_some() {
-        return Err("`rights` is for new users: `primer acl` changes the rules of a user".into());
+    if request.rights.is_some() || request.topic.is_some() {
+        return Err("`rights` and `topic` cannot be changed along with the password: use `setRights`".into());
     }
     let name = request.name.clone();
     let hash = hash_of(request).await?;
@@ -293,13 +303,38 @@ async fn set_password(context: Context, SetPassword(request): SetPassword) -> Re
     context.change(vec![(user_key(&name), Some(hash.to_string()))], None).await
 }
 
+async fn set_rights(context: Context, request: SetRights) -> Result<AccessChanged, CommandError> {
+    let SetRights { name, rights, topic } = request;
+    context.check_source(Requirement::Rule)?;
+    if !context.guard.in_force().knows(&name) {
+        return Err(CommandError::not_found(format!("there is no user {name:?}: `primer user ls` lists the users")));
+    }
+    let rules = rules_of(rights, &name, topic.as_deref())?;
+    let obsolete = Vec::from_iter(context.grants_of(&name).into_iter().filter(|rule| !rules.contains(rule)));
+    context.check_room(0, rules.len().saturating_sub(obsolete.len()))?;
+    // The new rules come first, so that no node denies a topic in between that both sets allow.
+    let added = rules.iter().map(|rule| present(rule.key()));
+    let entries = added.chain(obsolete.iter().map(|rule| (rule.key(), None))).collect();
+    let removed = Vec::from_iter(obsolete.iter().map(|rule| format!("{} {}", rule.access.name(), rule.topic)));
+    let warning = match context.guard.in_force().has_rules() {
+        true => (!removed.is_empty()).then(|| format!("removed these rules of {name}: {}", removed.join(", "))),
+        false => Some(RULES_ARE_OFF.to_owned()),
+    };
+    context.change(entries, warning).await
+}
+
+/// Returns the rules of a permission set for a user.
+fn rules_of(preset: Preset, name: &str, topic: Option<&str>) -> Result<Vec<AclRule>, String> {
+    let rules = preset.rules(name, topic).map_err(|error| error.to_string())?;
+    rules.iter().try_for_each(AclRule::check).map_err(|error| error.to_string())?;
+    Ok(rules)
+}
+
 async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Result<AccessChanged, CommandError> {
     context.check_user_exists(&name)?;
-    let accounts = context.guard.accounts();
-    let rules = accounts.rules().filter(|rule| rule.who == AclSubject::User && rule.name.as_ref() == Some(&name));
     // A device or a certificate may have the same name, and must not gain what a rule denies it.
-    let grants = rules.filter(|rule| rule.access != Access::Deny);
-    let keys = std::iter::once(user_key(&name)).chain(grants.map(AclRule::key));
+    let grants = context.grants_of(&name);
+    let keys = std::iter::once(user_key(&name)).chain(grants.iter().map(AclRule::key));
     let entries = keys.map(|key| (key, None)).collect();
     context.change(entries, None).await
 }

@@ -16,6 +16,7 @@ primer::internal::commands! {
     Changes "importFiles": ImportFiles => AccessChanged;
     Changes "createUser": CreateUser => AccessChanged;
     Changes "setPassword": SetPassword => AccessChanged;
+    Changes "setRights": SetRights => AccessChanged;
     Changes "deleteUser": DeleteUser => AccessChanged;
     Changes "addAclRule": AddAclRule => AccessChanged;
     Changes "removeAclRule": RemoveAclRule => AccessChanged;
@@ -118,6 +119,21 @@ pub struct CreateUser {
     pub password_hash: Option<String>,
     /// Set of rights that becomes the first rules of a new user.
     pub rights: Option<Preset>,
+    /// Topic that the device uses, for a set that is limited to one device. Defaults to the user name, or to
+    /// `zigbee2mqtt` for that set.
+    pub topic: Option<String>,
+}
+
+/// Replaces all rules that grant a user access with a set of permissions. Rules that deny access are kept.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SetRights {
+    /// User name.
+    pub name: String,
+    /// New set of permissions.
+    pub rights: Preset,
+    /// Topic that the device uses, as in [`CreateUser`].
+    pub topic: Option<String>,
 }
 
 /// Changes the password of a user. Whatever the old password has opened ends.

@@ -270,8 +270,10 @@ impl<'i> Setup<'i> {
         println!("The user `admin` may do everything. A browser warns about the dashboard until you import ca.crt:");
         let site = if host.contains(':') { &format!("[{host}]") } else { host };
         println!("  https://{site}:18083 as admin, with the password {admin}\n");
-        println!("You manage the broker at this machine without a password. Limit each sensor to its own topics:");
-        println!("  {sudo}primer user create boiler --rights sensor\n");
+        println!("Commands on this machine need no password. To limit a device to its own topics, give it a user:");
+        println!("  {sudo}primer user create boiler --rights sensor    # devices/boiler/#");
+        println!("  {sudo}primer user create plug --rights tasmota --topic tasmota_A1B2C3");
+        println!("There are also sets for shelly, esphome and zigbee2mqtt.\n");
         println!("For a second box, run this here, and the line that it prints there:");
         println!("  {sudo}primer cluster invite");
         Ok(())

@@ -106,6 +106,7 @@ impl Site {
             password: Some(password.clone()),
             password_hash: None,
             rights: Some(rights),
+            topic: None,
         };
         self.call(user).await?;
         Ok(password)

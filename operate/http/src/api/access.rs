@@ -7,7 +7,7 @@ use axum::{
 };
 use primer_broker::commands::access::{
     Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
-    GetAccess, GetRights, RemoveAclRule, SetPassword, SetRequirement,
+    GetAccess, GetRights, Preset, RemoveAclRule, SetPassword, SetRequirement, SetRights,
 };
 use serde::Deserialize;
 
@@ -21,6 +21,7 @@ pub(super) fn add(all: &mut Routes) {
             routes!(get_access),
             routes!(get_rights),
             routes!(create_user),
+            routes!(set_rights),
             routes!(set_password),
             routes!(delete_user),
             routes!(add_acl_rule),
@@ -76,8 +77,31 @@ struct NewPassword {
     responses((status = 200, body = AccessChanged))
 )]
 async fn set_password(app: AppState, Path(name): Path<String>, Json(new): Json<NewPassword>) -> Answer<AccessChanged> {
-    app.call(SetPassword(CreateUser { name, password: new.password, password_hash: new.password_hash, rights: None }))
-        .await
+    let NewPassword { password, password_hash } = new;
+    app.call(SetPassword(CreateUser { name, password, password_hash, rights: None, topic: None })).await
+}
+
+/// Set of permissions for a user.
+#[derive(Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewRights {
+    rights: Preset,
+    /// Topic that the device uses, for a set that is limited to one device. Defaults to the user name, or to
+    /// `zigbee2mqtt` for that set.
+    topic: Option<String>,
+}
+
+/// Replaces all rules that grant a user access with a set of permissions. Rules that deny access are kept.
+#[utoipa::path(
+    put,
+    path = "/api/v5/access/users/{name}/rights",
+    request_body = NewRights,
+    responses((status = 200, body = AccessChanged))
+)]
+async fn set_rights(app: AppState, Path(name): Path<String>, Json(new): Json<NewRights>) -> impl IntoResponse {
+    let NewRights { rights, topic } = new;
+    let detail = Audit::Detail(format!("{rights:?}").to_lowercase());
+    (Extension(detail), app.call(SetRights { name, rights, topic }).await)
 }
 
 /// Deletes a user with its rights, and disconnects the user's clients at all nodes.

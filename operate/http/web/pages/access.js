@@ -48,7 +48,8 @@ function Users({ accounts }) {
   const fields = [
     field('User name', 'name', { required: true }),
     field('Password', 'password', { required: true, type: 'password', autocomplete: 'new-password' }),
-    choice('Rights of a new user', 'rights', ['none', 'sensor', 'viewer', 'device', 'app', 'admin']),
+    choice('Rights of a new user', 'rights',
+      ['none', 'sensor', 'tasmota', 'shelly', 'esphome', 'zigbee2mqtt', 'viewer', 'device', 'app', 'admin']),
   ];
   const state = admits_anonymous
     ? trouble('warning', 'Clients connect without a login.')
