@@ -12,6 +12,10 @@ A comment above a block changes that. Any other code block fails the test.
     <!-- test: retry -->          repeat until the output matches: for commands that wait for something to happen
     <!-- test: fails -->          a command of the block must fail
     <!-- test: save as FILE -->   the block, in any language, is a file
+
+A page in docs/guides is not a story, so only its examples for clients are run, against a site made by `primer init`.
+These are the `sh` blocks with curl or mosquitto's clients, and the Prometheus job. See site.sh.
+`<!-- test: skip -->` excludes a block that needs another configuration.
 """
 
 import os
@@ -67,6 +71,18 @@ def parse(page):
     if not steps:
         raise Failure("the page has no commands")
     return steps
+
+
+def parse_guide(page):
+    steps = [Step(0, 'source "$WORKSPACE/tests/tutorials/site.sh"\n', output="...")]
+    for block in BLOCK.finditer(page):
+        hint, language, body = block.groups("")
+        line = page.count("\n", 0, block.start(3)) + 1
+        if language == "sh" and re.search(r"^(curl|mosquitto_[ps]ub) ", body, re.M) and hint != "skip":
+            steps.append(Step(line, body, output="..."))
+        elif language == "yaml" and "scrape_configs" in body:
+            steps.append(Step(line, f"scrape {shlex.quote(body)}\n", output="..."))
+    return [*steps, Step(0, "stop_site\n")]
 
 
 def normalized_lines(text):
@@ -141,7 +157,8 @@ def main(page, program, seconds=180):
         try:
             setup = Step(0, 'source "$WORKSPACE/tests/tutorials/substitutes.sh"\n')
             no_job_is_left = Step(0, "jobs -r\n")
-            for step in [setup, *parse(Path(page).read_text()), no_job_is_left]:
+            steps = (parse_guide if Path(page).parent.name == "guides" else parse)(Path(page).read_text())
+            for step in [setup, *steps, no_job_is_left]:
                 follow(step, shell, float(seconds))
         except Failure as failure:
             for log in Path(scratch).rglob("*.log"):

@@ -8,7 +8,7 @@ use std::{
 
 use axum::Router;
 use hyper::{
-    Request,
+    Request, StatusCode,
     server::conn::http1,
     service::{Service, service_fn},
 };
@@ -91,11 +91,23 @@ async fn connect(app: Arc<App>, router: Router, stream: TcpStream, peer: Arc<Pee
     // Without this option, a dead peer is only noticed later.
     let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(crate::limits::ANSWER_TIME));
     let Some(tls) = app.entrance.tls() else { return serve(router, Box::new(stream), peer).await };
-    match timeout(HEAD_TIME, tls.accept(stream)).await.unwrap_or_else(|late| Err(late.into())) {
-        Ok((stream, _)) => serve(router, Box::new(stream), peer).await,
+    let handshake = async {
+        // An HTTP request starts with a letter, and a TLS record never does.
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        let route: (Router, Box<dyn Stream>) = match first[0].is_ascii_uppercase() {
+            true => (Router::new().fallback((StatusCode::BAD_REQUEST, REQUIRES_TLS)), Box::new(stream)),
+            false => (router, Box::new(tls.accept(stream).await?.0)),
+        };
+        Ok::<_, std::io::Error>(route)
+    };
+    match timeout(HEAD_TIME, handshake).await.unwrap_or_else(|late| Err(late.into())) {
+        Ok((router, stream)) => serve(router, stream, peer).await,
         Err(error) => tracing::debug!(%error, peer = %peer.address, "no TLS for HTTP"),
     }
 }
+
+const REQUIRES_TLS: &str = "this port requires HTTPS\nhint: use https://, and trust the site's ca.crt\n";
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 

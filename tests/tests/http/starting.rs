@@ -57,6 +57,9 @@ fn https_takes_a_new_certificate_while_running() {
     let new = authority.server(&["127.0.0.1"]);
     let _paths = [("c", new.certificate_pem), ("k", new.key_pem)].map(|(name, text)| write(broker.dir(), name, &text));
     eventually("the new certificate is served", || String::from_utf8_lossy(&fetch().stdout).contains("; Secure"));
+    let plain =
+        peers::command("curl").args(["-si", "--noproxy", "*", &link(&broker).replace("https", "http")]).output();
+    assert!(String::from_utf8_lossy(&plain.expect("curl").stdout).contains("this port requires HTTPS"));
 }
 
 #[test]

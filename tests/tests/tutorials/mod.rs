@@ -36,3 +36,16 @@ fn the_van_tutorial_works_as_written() {
 fn the_python_jobs_tutorial_works_as_written() {
     follow("docs/tutorials/python-jobs.md");
 }
+
+/// Regression: the HTTP guide's `curl` lines and Prometheus job failed on such a site, because it uses TLS.
+#[test]
+#[ignore = "needs namespaces, curl, jq, mosquitto and Prometheus"]
+fn guide_examples_work_on_init_site() {
+    let guides = std::fs::read_dir(program::workspace().join("docs/guides")).expect("the guides");
+    for guide in guides.map(|entry| entry.expect("an entry").path()) {
+        let text = std::fs::read_to_string(&guide).expect("a page");
+        if text.contains("\ncurl ") || text.contains("\nmosquitto_") {
+            follow(&guide.to_string_lossy());
+        }
+    }
+}
