@@ -30,3 +30,15 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
           .ci/run
+
+  # The quick tier, as in the README. Tests that need Linux are ignored here.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - name: Test
+        run: |
+          rustup default 1.95
+          ulimit -n 4096
+          cargo test --locked --no-fail-fast

@@ -8,16 +8,24 @@ use std::{
 };
 
 use primer_config::{FileKind, Machine, limits::FILE_BYTES_MAX};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Assumed memory if the system does not report its size.
 const MEMORY_BYTES_UNKNOWN: u64 = 2 << 30;
 
 /// Returns the bytes of memory of the machine, or of its container if that has less.
 fn memory_bytes() -> u64 {
-    let machine = fs::read_to_string("/proc/meminfo").ok().and_then(|text| total_of(&text));
+    let machine = match cfg!(target_os = "macos") {
+        true => sysctl("hw.memsize"),
+        false => fs::read_to_string("/proc/meminfo").ok().and_then(|text| total_of(&text)),
+    };
     let container = fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse().ok());
     machine.into_iter().chain(container).min().unwrap_or(MEMORY_BYTES_UNKNOWN)
+}
+
+/// Reads a numeric kernel variable of macOS. Calling `sysctlbyname` directly would need unsafe code.
+fn sysctl(name: &str) -> Option<u64> {
+    let output = std::process::Command::new("/usr/sbin/sysctl").args(["-n", name]).output().ok()?;
+    String::from_utf8_lossy(&output.stdout).trim().parse().ok()
 }
 
 /// Returns the free bytes of the file system with a directory, which may not exist yet.
@@ -85,10 +93,9 @@ fn total_of(meminfo: &str) -> Option<u64> {
 ///
 /// # Errors
 /// Returns an error if the system refuses the change.
-pub(crate) fn raise_descriptor_limit() -> Result<u64, rustix::io::Errno> {
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    Ok(maximum.unwrap_or(u64::MAX))
+pub(crate) fn raise_descriptor_limit() -> io::Result<u64> {
+    // macOS reports an unlimited hard limit, but enforces `kern.maxfilesperproc`. This function observes both.
+    rlimit::increase_nofile_limit(u64::MAX)
 }
 
 /// File descriptors reserved for the store, rules and certificates. The store needs about thirty with its

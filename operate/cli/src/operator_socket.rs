@@ -27,9 +27,9 @@ pub(crate) const LISTENER: &str = "operators";
 const MQTT_PORT: u16 = 1883;
 
 /// Only the owner connects. The sticky bit keeps systemd-tmpfiles from removing the socket when it gets old.
-const SOCKET_MODE: u32 = 0o1600;
+const SOCKET_MODE: u32 = if cfg!(target_os = "linux") { 0o1600 } else { 0o600 };
 
-/// Longest path of a socket, with room for the suffix that it has while it is bound.
+/// Longest path of a socket. macOS allows 103 bytes and Linux 107, and the path has a suffix while it is being bound.
 const PATH_BYTES_MAX: usize = 95;
 
 /// Returns the listener for a broker with a fixed port that has no socket for operators otherwise.

@@ -91,11 +91,12 @@ pub fn fill_secret(bytes: &mut [u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the name of this machine.
+/// Returns the host name of this machine, without the suffix `.local` that macOS adds for multicast DNS.
 #[must_use]
 pub fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
+    let name = gethostname::gethostname();
+    let name = name.to_string_lossy();
+    Some(name.trim_end_matches(".local")).filter(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
 }
 
 /// Returns a hasher with a random key, for hashes that influence what the node does, such as the order of a table.

@@ -1,9 +1,10 @@
 //! The real disk: a folder of the file system.
 
+#[cfg(unix)]
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
     io,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -125,12 +126,16 @@ fn may_be_read(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
 }
 
-/// Creates a folder that only its owner can access, because it contains messages.
+/// Creates a folder that only its owner can access, because it contains messages. On Windows, the folder and its files
+/// inherit the permissions of the parent instead.
 fn make(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }
-    match DirBuilder::new().mode(0o700).create(path) {
+    let builder = &mut DirBuilder::new();
+    #[cfg(unix)]
+    builder.mode(0o700);
+    match builder.create(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !path.is_dir() => Err(error),
         _ => Ok(()),
     }
@@ -139,27 +144,45 @@ fn make(path: &Path) -> io::Result<()> {
 /// Returns the options for opening a file to write. Only the owner can access a new file.
 fn writable() -> OpenOptions {
     let mut options = readable();
-    options.read(false).write(true).mode(0o600);
+    options.read(false).write(true);
+    #[cfg(unix)]
+    options.mode(0o600);
     options
 }
 
-/// Returns the options for opening a file to read. Symbolic links are refused: a link in the folder could make the
+/// Returns the options for opening a file to read. On Unix, symbolic links are refused: a link could make the
 /// process read or overwrite its own files elsewhere. The folder itself may be a link.
 fn readable() -> OpenOptions {
     let mut options = OpenOptions::new();
-    options.read(true).custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
+    options.read(true);
+    #[cfg(unix)]
+    options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
     options
 }
 
 /// Opens a file in the folder.
 fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
     options.open(path).map_err(|error| match error.raw_os_error() {
+        #[cfg(unix)]
         Some(code) if code == rustix::io::Errno::LOOP.raw_os_error() => {
             let path = path.display();
             io::Error::other(format!("{path} is a link, and files of the store are none: put the file itself there"))
         }
         _ => error,
     })
+}
+
+/// Makes the creation, renaming and removal of a directory's files durable.
+///
+/// On macOS, `fsync` does not flush the drive's cache. Rust's `sync_all` and `sync_data` use `F_FULLFSYNC` there, which
+/// does, so the store must never call `fsync` directly.
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    options.read(true);
+    // Windows opens a directory only with FILE_FLAG_BACKUP_SEMANTICS, and flushes it only with write access.
+    #[cfg(windows)]
+    std::os::windows::fs::OpenOptionsExt::custom_flags(options.write(true), 0x0200_0000);
+    options.open(path)?.sync_all()
 }
 
 impl std::fmt::Debug for Folder {
@@ -207,6 +230,6 @@ impl Disk for Folder {
     }
 
     fn sync(&self) -> io::Result<()> {
-        File::open(&self.path)?.sync_all()
+        sync_directory(&self.path)
     }
 }

@@ -8,13 +8,10 @@
 //!
 //! The next process to use the folder continues an interrupted replacement ([`finish`]).
 
-use std::{
-    fs::{self, File},
-    io,
-    path::Path,
-};
+use std::{fs, io, path::Path};
 
 use super::{
+    folder::sync_directory,
     identity, journal, manifest, mirror, reserve,
     segment::{is_unfinished, number_of},
     summary,
@@ -35,16 +32,16 @@ pub(crate) fn finish(directory: &Path) -> io::Result<()> {
         tracing::warn!(place = %next.display(), "a folder of somebody's own is left alone; a restore needs its name");
     } else if is_folder(&next) {
         each_file(directory, |_, path| fs::remove_file(path))?;
-        sync(directory)?;
+        sync_directory(directory)?;
         fs::rename(&next, &moving)?;
-        sync(directory)?;
+        sync_directory(directory)?;
     }
     if is_folder(&moving) {
         each_file(&moving, |name, path| fs::rename(path, directory.join(name)))?;
-        sync(directory)?; // makes the new names durable before the old ones are removed
-        sync(&moving)?;
+        sync_directory(directory)?; // makes the new names durable before the old ones are removed
+        sync_directory(&moving)?;
         remove_all(&moving)?;
-        sync(directory)?;
+        sync_directory(directory)?;
     }
     Ok(())
 }
@@ -82,10 +79,6 @@ pub(crate) fn each_file(directory: &Path, mut act: impl FnMut(&str, &Path) -> io
         }
     }
     Ok(())
-}
-
-pub(crate) fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
 }
 
 pub(crate) fn remove_all(directory: &Path) -> io::Result<()> {

@@ -11,8 +11,9 @@ use crate::{
     disk::Disk,
     files::{
         folder::Folder,
+        folder::sync_directory,
         identity,
-        replacement::{BUILDING, NEXT, finish, remove_all, sync},
+        replacement::{BUILDING, NEXT, finish, remove_all},
         segment::{About, Opener, Rows},
     },
     limits::ACTIVE_CACHE_BYTES,
@@ -73,9 +74,9 @@ impl Building {
     /// Returns an error if a file cannot be renamed or removed. The directory then contains the old store, or a new one
     /// that is completed when the directory is next used.
     pub fn take_place(self) -> io::Result<()> {
-        sync(&self.place)?;
+        sync_directory(&self.place)?;
         fs::rename(&self.place, self.directory.join(NEXT))?;
-        sync(&self.directory)?;
+        sync_directory(&self.directory)?;
         finish(&self.directory)
     }
 }

@@ -28,6 +28,7 @@ pub(crate) mod timer {
     use std::{
         io,
         os::fd::{AsRawFd, OwnedFd},
+        time::Duration,
     };
 
     use mio::{Interest, Registry, Token, unix::SourceFd};
@@ -37,28 +38,66 @@ pub(crate) mod timer {
     #[derive(Debug)]
     pub(crate) struct Timer {
         fd: OwnedFd,
-        token: Token,
     }
 
     impl Timer {
         pub(crate) fn new(registry: &Registry, token: Token) -> io::Result<Self> {
             let fd = rustix::time::timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK)?;
             registry.register(&mut SourceFd(&fd.as_raw_fd()), token, Interest::READABLE)?;
-            Ok(Self { fd, token })
+            Ok(Self { fd })
         }
 
-        pub(crate) const fn token(&self) -> Token {
-            self.token
+        /// Returns the timeout for the next poll, at most `max`.
+        pub(crate) const fn poll_timeout(&mut self, max: Duration) -> Duration {
+            max
         }
 
         /// Arms the timer, and replaces an earlier setting.
-        pub(crate) fn arm(&self, in_ns: u64) -> io::Result<()> {
+        pub(crate) fn arm(&mut self, in_ns: u64) -> io::Result<()> {
             let value = Timespec {
                 tv_sec: i64::try_from(in_ns / 1_000_000_000).unwrap_or(i64::MAX),
                 tv_nsec: i64::try_from((in_ns % 1_000_000_000).max(1)).unwrap_or(1),
             };
             let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };
             rustix::time::timerfd_settime(&self.fd, TimerfdTimerFlags::empty(), &once)?;
+            Ok(())
+        }
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) mod timer {
+    //! Timer for mio that shortens the timeout of the poll, which `kevent` accepts in nanoseconds.
+
+    use std::{
+        io,
+        time::{Duration, Instant},
+    };
+
+    use mio::{Registry, Token};
+
+    /// Timer that wakes a poll.
+    #[derive(Debug)]
+    pub(crate) struct Timer {
+        deadline: Option<Instant>,
+    }
+
+    impl Timer {
+        pub(crate) const fn new(_: &Registry, _: Token) -> io::Result<Self> {
+            Ok(Self { deadline: None })
+        }
+
+        /// Returns the timeout for the next poll, at most `max`.
+        pub(crate) fn poll_timeout(&mut self, max: Duration) -> Duration {
+            let now = Instant::now();
+            let timeout = self.deadline.map_or(max, |deadline| deadline.saturating_duration_since(now).min(max));
+            self.deadline.take_if(|deadline| *deadline <= now);
+            timeout
+        }
+
+        /// Arms the timer, and replaces an earlier setting.
+        pub(crate) fn arm(&mut self, in_ns: u64) -> io::Result<()> {
+            self.deadline = Instant::now().checked_add(Duration::from_nanos(in_ns));
             Ok(())
         }
     }

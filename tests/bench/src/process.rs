@@ -91,6 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
     fn the_process_that_listens_is_found_and_uses_memory() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let found = Process::of_listener(listener.local_addr().unwrap()).unwrap();

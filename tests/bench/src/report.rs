@@ -315,6 +315,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
     fn the_cost_of_a_connection_is_of_all_of_them() {
         let usage = |cpu_ns, memory_bytes| Some(Usage { cpu_ns, memory_bytes });
         let outcome = Outcome {

@@ -113,7 +113,8 @@ impl Worker {
             self.flush_dirty(now_ns);
             self.report();
             let is_idle = self.more.is_empty() && self.dirty.is_empty();
-            match self.poll.poll(&mut events, Some(if is_idle { ROUND_MAX } else { Duration::ZERO })) {
+            let timeout = self.timer.poll_timeout(if is_idle { ROUND_MAX } else { Duration::ZERO });
+            match self.poll.poll(&mut events, Some(timeout)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 other => other?,
             }

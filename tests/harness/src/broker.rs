@@ -12,7 +12,7 @@ use std::{
 };
 
 use primer_scratch::ScratchDir;
-use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
 use crate::{
     TIMEOUT, peers,
@@ -267,12 +267,9 @@ impl Broker {
     pub fn pause(&mut self) {
         self.signal(Signal::STOP);
         // The signal takes a moment, in which the process would still answer. A thread first ends its sync.
-        let is_running = || {
-            let threads = fs::read_dir(format!("/proc/{}/task", self.pid())).into_iter().flatten().flatten();
-            threads
-                .map(|thread| read_lossy(&thread.path().join("status")))
-                .any(|status| status.lines().any(|line| line.starts_with("State:") && !line.contains("stopped")))
-        };
+        let pid = Pid::from_child(&self.child);
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let is_running = || matches!(waitid(WaitId::Pid(pid), options), Ok(None));
         let deadline = Instant::now() + TIMEOUT;
         while is_running() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1));
@@ -291,17 +288,23 @@ impl Broker {
     /// Makes all writes of the process to files fail, as on a worn card, or lets them work again. Its log is lost too.
     ///
     /// # Panics
-    /// Panics if the process has exited.
+    /// Panics if the process has exited, and on systems other than Linux.
     #[track_caller]
     pub fn fail_writes(&self, fails: bool) {
-        let limit = Rlimit { current: fails.then_some(0), maximum: None };
-        prlimit(Some(Pid::from_child(&self.child)), Resource::Fsize, limit).expect("a limit for the broker");
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::process::{Resource, Rlimit, prlimit};
+            let limit = Rlimit { current: fails.then_some(0), maximum: None };
+            prlimit(Some(Pid::from_child(&self.child)), Resource::Fsize, limit).expect("a limit for the broker");
+        }
+        #[cfg(not(target_os = "linux"))]
+        panic!("fail_writes({fails}) requires Linux");
     }
 
     /// Returns the resident memory of the process, in bytes.
     ///
     /// # Panics
-    /// Panics if the process has exited.
+    /// Panics if the process has exited, and on systems other than Linux.
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
         let status = read_lossy(Path::new(&format!("/proc/{}/status", self.pid())));

@@ -43,7 +43,7 @@ impl Raw {
         Self::over(stream)
     }
 
-    /// Connects from the address `127.0.0.HOST`.
+    /// Connects from the address `127.0.0.HOST`. macOS only has `127.0.0.1`.
     ///
     /// # Panics
     /// Panics if the connection is not accepted within [`TIMEOUT`].

@@ -22,7 +22,9 @@ impl ScratchDir {
     pub fn new(name: &str) -> Self {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("primer-{name}-{}-{number}", std::process::id()));
+        // The temporary directory of macOS is behind a symbolic link, and leaves little room in a socket's path.
+        let parent = if cfg!(target_os = "macos") { "/private/tmp".into() } else { std::env::temp_dir() };
+        let path = parent.join(format!("primer-{name}-{}-{number}", std::process::id()));
         // Removes the directory of an older process with the same id.
         // Usually no earlier run has left the folder.
         let _ = fs::remove_dir_all(&path);

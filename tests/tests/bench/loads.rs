@@ -131,6 +131,7 @@ fn a_backlog_is_drained_and_its_session_ended() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn connections_cost_memory_and_are_opened_at_their_pace() {
     let broker = Broker::start();
     let report = run(&broker, "conn -c 50");

@@ -154,6 +154,7 @@ fn one_denied_subscription_of_several_is_said() {
 
 /// A message that cannot be written to the output is not acknowledged, and the client exits with an error.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /dev/full")]
 fn a_disk_that_is_full_is_no_success() {
     let broker = Broker::start();
     publish(&broker, &["-t", "full", "-m", "x", "-r"]);

@@ -7,6 +7,7 @@ use crate::greedy::neighbour::Neighbour;
 
 /// Each message of a burst kept the read buffer of the whole burst: 5 MB of delayed messages took 577 MB.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn delayed_messages_keep_what_they_have_and_no_more() {
     let broker = Broker::start();
     let mut client = Client::v311(broker.addr(), "greedy");
@@ -24,6 +25,7 @@ fn delayed_messages_keep_what_they_have_and_no_more() {
 
 /// 1,500 large CONNECTs without their last byte took 718 MB, whatever the limit was.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn unfinished_connects_take_their_share_and_no_more() {
     let broker = Broker::with_args(&["--memory-limit", "64M"]);
     let neighbour = Neighbour::of(&broker);

@@ -20,6 +20,7 @@ fn fill(broker: &Broker, queue: &str, messages: usize) {
 /// A full session refused the messages of a queue. The queue took them back and delivered them again at once: this kept
 /// a core busy for good, and no other client was served.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn a_full_session_takes_no_more_from_a_queue() {
     let mut broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10"]);
     fill(&broker, "jobs", 11);
@@ -42,6 +43,7 @@ fn a_full_session_takes_no_more_from_a_queue() {
 
 /// The same in bytes: unacknowledged messages fill the session, and the queue's next message exceeds the free room.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn a_session_full_of_bytes_takes_no_more_from_a_queue() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_bytes=1M"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");

@@ -100,6 +100,7 @@ fn one_bridge_that_is_down_is_one_alert() {
 
 /// The exporter is written in Go, which refuses a fraction in place of an integer.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn the_calls_of_emqx_exporter_are_answered() {
     let (broker, http) = start();
     let _client = fill(&broker, &http);
@@ -131,6 +132,7 @@ fn the_calls_of_emqx_exporter_are_answered() {
 
 /// `UPDATE=1 cargo test reference` writes the page.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn the_reference_has_the_metrics_of_a_running_broker() {
     let (broker, http) = start();
     let _client = fill(&broker, &http);

@@ -177,6 +177,7 @@ fn the_memory_limit_rises_and_does_not_fall_below_what_is_in_use() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: prlimit")]
 fn acknowledgements_wait_for_the_disk_once_a_reload_says_so() {
     for keys in ["sync = 'batch'", "sync = 'background'\ntopics_batch = ['t']"] {
         let site = Site::start("[storage]\ndirectory = 'data'\nsync = 'background'\n");

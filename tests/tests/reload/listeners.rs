@@ -46,6 +46,7 @@ fn a_signal_adds_and_removes_a_listener_and_the_clients_of_others_stay() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn a_listener_moves_to_another_port_and_to_all_addresses_of_that_port() {
     let [first, second] = [free_address(), free_address()];
     let site = Site::start(&tcp("moves", first, ""));
@@ -61,6 +62,7 @@ fn a_listener_moves_to_another_port_and_to_all_addresses_of_that_port() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn a_listener_that_cannot_be_bound_leaves_all_listeners_serving_until_the_port_is_free() {
     let [old, added] = [free_address(), free_address()];
     let site = Site::start(&tcp("a", old, ""));

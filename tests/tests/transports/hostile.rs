@@ -131,6 +131,7 @@ fn resident(broker: &Broker) -> u64 {
 
 /// A frame may claim any length: the broker only buffers packets that are allowed. Headers have a maximum size, too.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn what_is_claimed_costs_nothing() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(CONFIG);

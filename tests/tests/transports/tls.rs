@@ -17,6 +17,7 @@ use crate::transports::fixture::{Place, address, goes_through, port, run, stays_
 const PLAIN: &str = "[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n";
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn clients_come_in_by_tls_of_both_versions() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(PLAIN);

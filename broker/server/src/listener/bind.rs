@@ -212,6 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
     async fn the_second_loopback_address_has_the_port_of_the_first() {
         let first = bind(&Bind::Tcp("127.0.0.1:0".parse().unwrap()), None).unwrap().unwrap();
         let port = first.address().unwrap().port();

@@ -3,10 +3,11 @@
 //! People import the authority into their browsers, and a box can be stolen. The authority therefore has name
 //! constraints (RFC 5280, 4.2.1.10): it vouches for the names and the networks of the site, and for nothing else.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use anyhow::Context;
 use ipnet::{IpNet, Ipv4Net};
+use primer::internal::tls::own_networks;
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
@@ -114,13 +115,7 @@ fn network(host: &str) -> Option<IpNet> {
 
 /// Returns the private networks (RFC 1918) to which this machine has a route of their own.
 fn private_networks() -> Vec<Ipv4Net> {
-    let of_route = |line: &str| {
-        // The columns Destination and Mask are hexadecimal, in the byte order of the processor.
-        let column = |at| u32::from_str_radix(line.split_ascii_whitespace().nth(at)?, 16).ok().map(u32::from_be);
-        Ipv4Net::with_netmask(Ipv4Addr::from_bits(column(1)?), Ipv4Addr::from_bits(column(7)?)).ok()
-    };
-    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    routes.lines().filter_map(of_route).filter(|net| net.addr().is_private() && net.broadcast().is_private()).collect()
+    own_networks().into_iter().filter(|net| net.addr().is_private() && net.broadcast().is_private()).collect()
 }
 
 #[cfg(test)]

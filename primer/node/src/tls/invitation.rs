@@ -6,6 +6,9 @@ use std::{
     str::FromStr,
 };
 
+use if_addrs::IfAddr;
+use ipnet::Ipv4Net;
+
 use super::{
     keys::{SECRET_CHARS_MIN, Secret},
     transport::CLUSTER_PORT,
@@ -69,8 +72,8 @@ pub fn own_address(listening: SocketAddr) -> String {
 pub fn own_ips() -> Vec<IpAddr> {
     /// Address for documentation (RFC 5737), which only a default route leads to.
     const FAR_AWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
-    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    let targets = std::iter::once(FAR_AWAY).chain(routes.lines().filter_map(first_host_of_route));
+    let first_hosts = own_networks().into_iter().filter_map(|network| network.hosts().next());
+    let targets = std::iter::once(FAR_AWAY).chain(first_hosts);
     let mut all = Vec::new();
     for ip in targets.filter_map(ip_towards) {
         if !all.contains(&ip) {
@@ -80,10 +83,31 @@ pub fn own_ips() -> Vec<IpAddr> {
     all
 }
 
-/// Returns an address behind a line of `/proc/net/route`, whose second column is a network in the processor's order.
-fn first_host_of_route(line: &str) -> Option<Ipv4Addr> {
-    let network = u32::from_str_radix(line.split_ascii_whitespace().nth(1)?, 16).ok()?;
-    (network != 0).then(|| Ipv4Addr::from_bits(u32::from_be(network) | 1))
+/// Returns the IPv4 networks that this machine reaches without its default route, other than loopback.
+///
+/// Linux lists its routes. Other systems report only the networks that their interfaces are attached to.
+#[must_use]
+pub fn own_networks() -> Vec<Ipv4Net> {
+    let mut networks = match std::fs::read_to_string("/proc/net/route") {
+        Ok(routes) => routes.lines().filter_map(network_of_route).collect(),
+        Err(_) => interface_networks(),
+    };
+    networks.retain(|network| !network.addr().is_unspecified() && !network.addr().is_loopback());
+    networks
+}
+
+/// Parses a line of `/proc/net/route`. Its columns Destination and Mask are hexadecimal, in native byte order.
+fn network_of_route(line: &str) -> Option<Ipv4Net> {
+    let column = |index| u32::from_str_radix(line.split_ascii_whitespace().nth(index)?, 16).ok().map(u32::from_be);
+    Ipv4Net::with_netmask(Ipv4Addr::from_bits(column(1)?), Ipv4Addr::from_bits(column(7)?)).ok()
+}
+
+fn interface_networks() -> Vec<Ipv4Net> {
+    let network = |interface: if_addrs::Interface| match interface.addr {
+        IfAddr::V4(address) => Some(Ipv4Net::with_netmask(address.ip, address.netmask).ok()?.trunc()),
+        IfAddr::V6(_) => None,
+    };
+    if_addrs::get_if_addrs().unwrap_or_default().into_iter().filter_map(network).collect()
 }
 
 fn ip_towards(target: Ipv4Addr) -> Option<IpAddr> {
@@ -95,6 +119,11 @@ fn ip_towards(target: Ipv4Addr) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn interface_networks_include_loopback() {
+        assert!(interface_networks().iter().any(|network| network.contains(&Ipv4Addr::LOCALHOST)));
+    }
 
     #[test]
     fn an_invitation_is_read_as_it_was_written() {

@@ -10,7 +10,7 @@ mod keys;
 mod transport;
 
 pub use self::{
-    invitation::{Invitation, NoInvitation, is_host, own_address, own_ips},
+    invitation::{Invitation, NoInvitation, is_host, own_address, own_ips, own_networks},
     keyring::{Audit, newest_secret, rotate_secret},
     keys::{PublishedSecret, SECRET_CHARS_MIN, Secret, ShortSecret},
     transport::{CLUSTER_PORT, TlsTransport},

@@ -9,7 +9,7 @@ use std::{
 };
 
 use rustls::pki_types::ServerName;
-use socket2::SockRef;
+use socket2::{Domain, Socket, Type};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -42,7 +42,11 @@ const HANDSHAKES_MAX: usize = 64;
 const TELL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of bytes that the system holds unsent for a connection: 64 KiB. Heartbeats wait behind them.
+#[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
+
+/// Maximum number of connections that the kernel queues for `accept`.
+const BACKLOG: i32 = 128;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -87,15 +91,13 @@ impl TlsTransport {
     }
 
     fn bind(address: SocketAddr, key: NodeKey, keyring: Keyring) -> io::Result<Self> {
-        let listener = std::net::TcpListener::bind(address).or_else(|error| match address {
+        let listener = listen_on(address).or_else(|error| match address {
             // A machine without IPv6.
             SocketAddr::V6(v6) if v6.ip().is_unspecified() && error.kind() != io::ErrorKind::AddrInUse => {
-                std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, v6.port()))
+                listen_on((Ipv4Addr::UNSPECIFIED, v6.port()).into())
             }
             _ => Err(error),
         })?;
-        listener.set_nonblocking(true)?;
-        let listener = TcpListener::from_std(listener)?;
         let ends = Arc::new(Ends { key, keyring, at: listener.local_addr()? });
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let listening = crate::system::spawn(run(listener, Arc::clone(&ends), sender));
@@ -181,6 +183,19 @@ impl Transport for TlsTransport {
             }
         })
     }
+}
+
+fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?; // by default, `::` excludes IPv4 on Windows
+    }
+    // Lets a restart ignore connections in TIME_WAIT. On Windows, this option would let two nodes share the port.
+    socket.set_reuse_address(cfg!(unix))?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
 }
 
 /// Returns the key of a node, and creates it if the node has none.
@@ -285,8 +300,9 @@ impl Ends {
     /// network.
     fn addresses(&self, stream: &TcpStream) -> io::Result<(String, Option<String>)> {
         stream.set_nodelay(true)?;
-        // Older systems do not have this option, and work without it.
-        let _ = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+        #[cfg(target_os = "linux")]
+        // Old kernels lack this option. Without it, heartbeats only wait longer behind bulk data.
+        let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         let is_open = |ip: &IpAddr| self.at.ip().is_unspecified() || self.at.ip() == *ip;
         let here = Some(stream.local_addr()?.ip().to_canonical()).filter(is_open);
         let reached_at = here.map(|ip| SocketAddr::new(ip, self.at.port()).to_string());

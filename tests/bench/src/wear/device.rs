@@ -31,8 +31,11 @@ impl Device {
     /// Finds the device of a folder.
     pub(super) fn of(directory: &Path) -> Result<Self, BenchError> {
         let wrong = |why: String| BenchError::Options(format!("cannot measure in {}: {why}", directory.display()));
+        if !cfg!(target_os = "linux") {
+            return Err(wrong("reading the write counters of a device requires Linux".to_owned()));
+        }
         let folder = File::open(directory).map_err(|error| wrong(error.to_string()))?;
-        let number = folder.metadata().map_err(|error| wrong(error.to_string()))?.dev();
+        let number = folder.metadata().map_err(|error| wrong(error.to_string()))?.dev() as rustix::fs::Dev;
         let major = rustix::fs::major(number);
         let minor = rustix::fs::minor(number);
         let device = Self { folder, counters: format!("/sys/dev/block/{major}:{minor}/stat").into() };
@@ -43,7 +46,9 @@ impl Device {
 
     /// Writes the kernel's cache of the file system.
     pub(super) fn sync(&self) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(&self.folder)?)
+        #[cfg(target_os = "linux")]
+        rustix::fs::syncfs(&self.folder)?;
+        self.folder.sync_all()
     }
 
     pub(super) fn writes(&self) -> io::Result<Writes> {
@@ -69,6 +74,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
     fn a_folder_without_a_device_is_refused_with_advice() {
         let error = Device::of(Path::new("/proc")).unwrap_err().to_string();
         assert!(error.contains("/proc") && error.contains("choose a folder"), "{error}");

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 
 use mio::{event::Event, net::TcpStream};
 
-use super::{WAKE, Worker};
+use super::{TIMER, WAKE, Worker};
 use crate::{
     client::Client,
     limits::{READ_BYTES, READS_PER_EVENT_MAX},
@@ -50,7 +50,7 @@ impl ClientSlot {
 
 impl Worker {
     pub(super) fn on_event(&mut self, event: &Event) {
-        if event.token() == WAKE || event.token() == self.timer.token() {
+        if event.token() == WAKE || event.token() == TIMER {
             return; // the event only wakes the poll
         }
         let at = event.token().0;

@@ -17,6 +17,7 @@ const QUOTA: Option<u8> = Some(0x97);
 const BANNED: Option<u8> = Some(0x8A);
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn connections_are_limited_by_user_group_and_network() {
     let place = Place::new();
     let quotas = "['user *=1', 'user two=2', 'group pumps=1', 'address 127.0.0.8/30=1', 'address *=6']";
@@ -55,6 +56,7 @@ fn the_members_of_a_group_share_its_publish_rate_and_lose_nothing() {
 
 /// Regression: the first read of a connection was free, and its whole debt fell on the other members.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn a_flood_delays_the_next_connection_of_its_address_but_not_for_minutes() {
     let place = Place::new();
     let broker = start(&place, "[devices]\npublish_quotas = ['address *=10']");
@@ -70,6 +72,7 @@ fn a_flood_delays_the_next_connection_of_its_address_but_not_for_minutes() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn of_two_devices_with_one_identifier_one_stays_and_the_alarm_names_both() {
     let broker = Broker::start();
     let pump = connect(Version::V5, "pump");
@@ -84,6 +87,7 @@ fn of_two_devices_with_one_identifier_one_stays_and_the_alarm_names_both() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn bans_act_at_once_outlive_a_crash_and_end() {
     let place = Place::new();
     let mut broker = start(&place, "[access]\nallow_anonymous = true\nusers = ['eve:eve']");

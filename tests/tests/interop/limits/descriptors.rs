@@ -30,6 +30,7 @@ fn start_with_ulimit(ulimit: &str) -> (Program, SocketAddr) {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn a_small_soft_limit_is_raised() {
     let (program, addr) = start_with_ulimit("-S -n 64");
     let mut clients: Vec<Client> = (0..150).map(|n| Client::v5(addr, &format!("c{n}"))).collect();

@@ -107,6 +107,7 @@ fn retained_messages_are_held_to_the_limit() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn consumers_that_do_not_read_are_held_to_the_limit() {
     let broker = Broker::with_args(&["--memory-limit", "8M"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -133,6 +134,7 @@ fn consumers_that_do_not_read_are_held_to_the_limit() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn packets_that_never_end_are_held_to_the_limit() {
     let broker = Broker::with_args(&["--memory-limit", "16M"]);
     let mut senders: Vec<Client> = (0..30).map(|n| Client::v5(broker.addr(), &format!("half-{n}"))).collect();

@@ -19,7 +19,6 @@ use primer_bench::{
     compare::{Comparison, Contestant, ROWS, Row},
 };
 use primer_mqtt::{Version, codec::packet::QoS};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use tokio::{
     runtime::Builder,
@@ -271,9 +270,7 @@ fn main() -> ExitCode {
 /// Runs a benchmark. The exit code is 0 if the report is clean.
 fn run(bench: Bench) -> anyhow::Result<ExitCode> {
     // Only for the clients; the broker sets its own limit.
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
-        .context("cannot raise the limit of file descriptors")?;
+    rlimit::increase_nofile_limit(u64::MAX).context("failed to raise the limit of open files")?;
     let (scenario, arguments) = match bench.kind {
         Kind::Compare(arguments) => return compare(arguments),
         Kind::Crash(arguments) => return crash::run(arguments),
