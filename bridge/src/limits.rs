@@ -49,6 +49,10 @@ pub(crate) const VAGUE_STRIKES_MAX: u8 = 10;
 /// Maximum number and size of the rejected messages that a connection holds while it tries later ones.
 pub(crate) const SUSPECTS_MAX: usize = 10_000;
 pub(crate) const SUSPECT_BYTES_MAX: u64 = 8 << 20;
+/// Number of rejected messages that one accepted message can prove to be bad.
+pub(crate) const ACCUSED_PER_ACCEPTANCE: u64 = 100;
+/// Pause between retries from which a rejected message no longer holds back its topic, with several connections.
+pub(crate) const PIPELINE_PAUSE: Duration = Duration::from_secs(8);
 /// Minimum number of new messages per round that are offered to a remote that accepts none.
 pub(crate) const PROBES_MIN: usize = 16;
 /// Duration of sending a topic straight to the dead letters, after hang-ups on two messages of the topic.

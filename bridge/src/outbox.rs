@@ -174,6 +174,8 @@ struct Lane {
     credit: usize,
     /// Number of messages that the consumer has leased and that are held for a retry.
     held: usize,
+    /// See [`Consumer::set_pipelined`].
+    is_pipelined: bool,
     /// Message that was taken and has to wait.
     first: Option<Delivery>,
     /// Pause after the last refusal; zero once the remote has accepted a message.
@@ -233,6 +235,18 @@ impl LaneConsumers {
             if 2 * lane.held >= lane.credit {
                 lane.close();
             }
+        }
+    }
+
+    /// Returns true if a leased message holds back the later messages of its topic.
+    pub(crate) fn is_by_topic(&self) -> bool {
+        self.all.iter().any(|lane| lane.spec.queue.definition().by_key)
+    }
+
+    pub(crate) fn set_pipelined(&mut self, is_pipelined: bool) {
+        for lane in self.all.iter_mut().filter(|lane| lane.is_pipelined != is_pipelined) {
+            lane.is_pipelined = is_pipelined;
+            lane.consumer.iter().for_each(|consumer| consumer.set_pipelined(is_pipelined));
         }
     }
 
@@ -316,7 +330,16 @@ fn choice(priority_of: impl Fn(usize) -> Option<u8>, count: usize, turn: usize, 
 
 impl Lane {
     const fn new(spec: LaneSpec) -> Self {
-        Self { spec, consumer: None, credit: 0, held: 0, first: None, pause: Duration::ZERO, resume_at: None }
+        Self {
+            spec,
+            consumer: None,
+            credit: 0,
+            held: 0,
+            is_pipelined: false,
+            first: None,
+            pause: Duration::ZERO,
+            resume_at: None,
+        }
     }
 
     fn next(
@@ -336,8 +359,14 @@ impl Lane {
         if self.consumer.is_none() {
             self.credit = self.fitting(prefetch).unwrap_or(prefetch);
             let prefetch = u32::try_from(self.credit).unwrap_or(u32::MAX);
-            let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(prefetch) };
+            // Messages are leased as soon as there is credit, so pipelining must be turned on before that.
+            let initial = if self.is_pipelined { 0 } else { prefetch };
+            let options = ConsumeOptions { keeps_leases: true, ..ConsumeOptions::prefetch(initial) };
             self.consumer = self.spec.group.consume_with(options).ok();
+            if let Some(consumer) = self.consumer.as_ref().filter(|_| self.is_pipelined) {
+                consumer.set_pipelined(true);
+                consumer.set_prefetch(prefetch);
+            }
         }
         match self.consumer.as_mut()?.poll_next_delivery(&mut Context::from_waker(cx.waker())) {
             Poll::Ready(delivery) => {

@@ -3,7 +3,7 @@
 //! The error alone doesn't say: a cloud with a broken policy answers "not authorized" to every message. So a rejected
 //! message is held as a *suspect* while later messages are sent, and the suspects are retried in *rounds*.
 //!
-//! - A suspect is *accused* once the remote has accepted more later messages than it is now rejecting in a row. Only a
+//! - A suspect is *accused* once the remote has accepted enough later messages; see [`Suspect::has_evidence`]. Only a
 //!   rejection of an accused suspect counts as a strike, and enough strikes make it a dead letter.
 //! - When the remote accepts a suspect, its rejections have proved unreliable, and all strikes are cleared.
 //! - While the remote accepts nothing, the pause between rounds grows. Each round then retries only a sample of the
@@ -28,7 +28,10 @@ use tokio::time::Instant;
 
 use crate::{
     bridge::Bridge,
-    limits::{PROBES_MIN, REFUSAL_PAUSE, SPECIFIC_STRIKES_MAX, SUSPECT_BYTES_MAX, SUSPECTS_MAX, VAGUE_STRIKES_MAX},
+    limits::{
+        ACCUSED_PER_ACCEPTANCE, PIPELINE_PAUSE, PROBES_MIN, REFUSAL_PAUSE, SPECIFIC_STRIKES_MAX, SUSPECT_BYTES_MAX,
+        SUSPECTS_MAX, VAGUE_STRIKES_MAX,
+    },
     outbox::LaneConsumers,
 };
 
@@ -136,6 +139,11 @@ pub(crate) struct Triage {
     probes_left: Option<usize>,
     /// Number of the suspect at which the next sample continues.
     sample_from: u64,
+    /// True if a suspect has been retried since the lanes were last asked. Without their turn, a low rate limit would be
+    /// used up by retries, and no later message would ever be sent.
+    is_turn_of_lanes: bool,
+    /// Value of [`Bridge::accepted`] when the lanes began to hand out the messages behind a suspect of the same topic.
+    pipelined_since: Option<u64>,
     /// Time at which the remote was last known to be rejecting.
     rejected_at: Instant,
     /// Summary of the last rejection.
@@ -151,6 +159,8 @@ struct Suspect {
     weight: u64,
     /// Value of [`Bridge::accepted`] at the first rejection.
     accepted_before: u64,
+    /// Value of [`Bridge::accepted`] at the last rejection.
+    accepted_at_retry: u64,
     /// Number of later suspects that the remote has accepted.
     later_acquittals: u64,
     is_accused: bool,
@@ -192,6 +202,14 @@ impl Suspect {
     fn overtaken_by(&self, accepted: &AtomicU64) -> u64 {
         accepted.load(Ordering::Relaxed) - self.accepted_before + self.later_acquittals
     }
+
+    /// Returns true if the later acceptances are enough to accuse this one of so many `suspects`. A single heartbeat
+    /// that gets through an outage must not condemn a whole backlog. An accepted retry weighs even less, because it
+    /// shows that the remote is unreliable.
+    fn has_evidence(&self, accepted: &AtomicU64, suspects: usize) -> bool {
+        let first_attempts = accepted.load(Ordering::Relaxed) - self.accepted_before;
+        first_attempts * ACCUSED_PER_ACCEPTANCE + self.later_acquittals >= suspects as u64
+    }
 }
 
 impl Triage {
@@ -205,6 +223,8 @@ impl Triage {
             round: Round::empty(Instant::now()),
             probes_left: None,
             sample_from: 0,
+            is_turn_of_lanes: false,
+            pipelined_since: None,
             rejected_at: Instant::now(),
             last_error: String::new(),
         }
@@ -233,6 +253,13 @@ impl Triage {
         lanes: &mut LaneConsumers,
         is_busy: impl Fn(&str) -> bool,
     ) -> Option<Attempt> {
+        self.update_pipelining(lanes);
+        if std::mem::take(&mut self.is_turn_of_lanes)
+            && self.round.is_over()
+            && let Some((delivery, is_live)) = self.take_from_lanes(cx, now, lanes, &is_busy)
+        {
+            return Some(self.first_attempt(delivery, is_live));
+        }
         if self.deadline().is_some_and(|deadline| now >= deadline) {
             self.begin_round(now, false);
         }
@@ -243,19 +270,48 @@ impl Triage {
         if let Some(retry) = self.next_retry() {
             return Some(retry);
         }
-        if self.probes_left == Some(0) {
-            lanes.close(); // prefetched messages could not be trimmed or purged during the pause
-            return None;
-        }
-        let (delivery, is_live) = lanes.next(cx, now, is_busy)?;
+        let (delivery, is_live) = self.take_from_lanes(cx, now, lanes, is_busy)?;
         if !is_live && self.is_backing_off() && now >= self.rejected_at + REFUSAL_PAUSE.first {
             // The remote may have recovered during the pause. Asking about the oldest suspect first keeps the order.
             lanes.put_back(delivery);
             self.round.due.extend(self.suspects.keys().next());
             return self.next_retry();
         }
+        Some(self.first_attempt(delivery, is_live))
+    }
+
+    fn take_from_lanes(
+        &self,
+        cx: &Context<'_>,
+        now: Instant,
+        lanes: &mut LaneConsumers,
+        is_busy: impl Fn(&str) -> bool,
+    ) -> Option<(Delivery, bool)> {
+        if self.probes_left == Some(0) {
+            lanes.close(); // prefetched messages could not be trimmed or purged during the pause
+            return None;
+        }
+        lanes.next(cx, now, is_busy)
+    }
+
+    fn first_attempt(&mut self, delivery: Delivery, is_live: bool) -> Attempt {
         self.probes_left = self.probes_left.map(|left| left - usize::from(!is_live));
-        Some(Attempt { delivery, origin: if is_live { Origin::LiveLane } else { Origin::Lane }, is_overtaken: false })
+        Attempt { delivery, origin: if is_live { Origin::LiveLane } else { Origin::Lane }, is_overtaken: false }
+    }
+
+    /// With several connections, a leased message holds back the rest of its topic. If no other topic has traffic, a bad
+    /// message could never be overtaken. So after a while, the suspects are leased again without holding their topics.
+    fn update_pipelining(&mut self, lanes: &mut LaneConsumers) {
+        let accepted = self.bridge.accepted.load(Ordering::Relaxed);
+        let is_stalled = self.round.pause >= PIPELINE_PAUSE && self.round.is_over() && self.has_suspects();
+        if is_stalled && self.pipelined_since.is_none() && lanes.is_by_topic() {
+            lanes.set_pipelined(true);
+            self.reset();
+            self.pipelined_since = Some(accepted);
+        }
+        let is_resolved = !self.has_suspects();
+        self.pipelined_since.take_if(|since| is_resolved && accepted > *since);
+        lanes.set_pipelined(self.pipelined_since.is_some());
     }
 
     fn next_retry(&mut self) -> Option<Attempt> {
@@ -281,6 +337,11 @@ impl Triage {
     /// Returns true if the remote has accepted nothing for a whole round.
     pub(crate) fn is_backing_off(&self) -> bool {
         self.round.pause > REFUSAL_PAUSE.first
+    }
+
+    /// Returns true if the remote keeps rejecting so many messages that another address is worth a try.
+    pub(crate) fn is_rejecting_all(&self) -> bool {
+        self.is_backing_off() && self.suspects.len() >= PROBES_MIN
     }
 
     /// Takes back a message that was not sent. It is the next one again.
@@ -335,8 +396,10 @@ impl Triage {
         if std::mem::replace(&mut suspect.strikes_since, self.acquittals) != self.acquittals {
             suspect.strikes = 0;
         }
+        self.is_turn_of_lanes = true;
         suspect.strikes += u8::from(suspect.is_accused);
         suspect.kind = rejection.kind;
+        suspect.accepted_at_retry = self.bridge.accepted.load(Ordering::Relaxed);
         self.round.next_at = now + self.round.pause;
         if suspect.strikes >= rejection.kind.strikes_max() {
             self.remove(origin);
@@ -395,11 +458,13 @@ impl Triage {
             self.round = Round::empty(now);
         }
         lanes.note_held(&delivery);
+        let accepted = self.bridge.accepted.load(Ordering::Relaxed);
         let suspect = Suspect {
             delivery: Some(delivery),
             kind: rejection.kind,
             weight,
-            accepted_before: self.bridge.accepted.load(Ordering::Relaxed),
+            accepted_before: accepted,
+            accepted_at_retry: accepted,
             later_acquittals: 0,
             is_accused: false,
             strikes: 0,
@@ -415,12 +480,16 @@ impl Triage {
     fn begin_round(&mut self, now: Instant, has_accepted: bool) {
         let accepted = &self.bridge.accepted;
         let in_a_row = self.suspects.values().filter(|suspect| suspect.overtaken_by(accepted) == 0).count() as u64;
+        let suspects = self.suspects.len();
+        let has_capacity = self.weight < CAPACITY - CAPACITY / 100;
         let mut is_full = has_accepted;
         for suspect in self.suspects.values_mut() {
-            // A failing remote often rejects a few messages vaguely before it rejects them all.
-            let may_be_outage = suspect.kind == RejectionKind::Vague && in_a_row > 0;
-            suspect.is_accused = suspect.overtaken_by(accepted) > in_a_row && !may_be_outage;
-            suspect.strikes *= u8::from(!may_be_outage);
+            // A failing remote often rejects a few messages vaguely before it rejects them all. While the newest message
+            // is rejected too, each strike therefore needs a new acceptance, unless no new message can be tried.
+            let is_stale = suspect.accepted_at_retry == accepted.load(Ordering::Relaxed);
+            let may_be_outage = suspect.kind == RejectionKind::Vague && in_a_row > 0 && is_stale && has_capacity;
+            suspect.is_accused =
+                suspect.overtaken_by(accepted) > in_a_row && suspect.has_evidence(accepted, suspects) && !may_be_outage;
             is_full |= suspect.is_accused;
         }
         let (due, pause) = match is_full {
@@ -430,8 +499,7 @@ impl Triage {
         self.round = Round { in_flight: self.round.in_flight, ..Round::new(now, is_full, due, pause) };
         if !has_accepted {
             // Doubling the suspects in each round gets past a long run of bad messages in a few rounds.
-            let has_room = self.weight < CAPACITY - CAPACITY / 100;
-            self.probes_left = Some(if has_room { self.suspects.len().max(PROBES_MIN) } else { PROBES_MIN });
+            self.probes_left = Some(if has_capacity { self.suspects.len().max(PROBES_MIN) } else { PROBES_MIN });
         }
     }
 

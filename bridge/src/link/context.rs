@@ -158,6 +158,14 @@ impl LinkContext<'_> {
         }
     }
 
+    /// Returns true if a message is sent with the retain flag. A stale value must not replace a newer one at the remote.
+    pub(super) fn keeps_retain_flag(&self, attempt: &crate::triage::Attempt, is_marked: bool) -> bool {
+        // A rule can enqueue a retained message for a topic that has none here, which doesn't make it stale.
+        let has_retained = || self.bridge.broker.retained(attempt.topic()).is_some();
+        let may_be_stale = || is_marked || attempt.is_overtaken || attempt.last_rejection().is_some() && has_retained();
+        attempt.sent().retain && self.terms.retains && (!may_be_stale() || self.is_still_retained(attempt))
+    }
+
     /// Returns true if a message needs a mark at the remote. A mark takes 40 bytes, and helps only a Primer that gets
     /// the message later: the remote, or this broker on a way back. `None` stands for a message that begins here.
     fn needs_mark(&self, mark: Option<Mark<'_>>) -> bool {

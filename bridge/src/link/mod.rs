@@ -559,10 +559,7 @@ impl Link<'_> {
         if self.has_to_wait(now, qos, history, is_two_way && delivery.sent().retain) {
             return Err(SendBlocker::Wait);
         }
-        let may_be_stale = mark.is_some() || delivery.is_overtaken;
-        let retain = delivery.sent().retain
-            && self.context.terms.retains
-            && (!may_be_stale || self.context.is_still_retained(delivery));
+        let retain = self.context.keeps_retain_flag(delivery, mark.is_some());
         let mut own_properties = std::mem::take(&mut self.properties);
         let mut frame = PublishFrame {
             dup: false,
@@ -755,7 +752,7 @@ impl Link<'_> {
         self.await_answer(now, id, Awaits::PubComp, None);
     }
 
-    /// Treats it as a rejection that the remote has hung up on a message that was sent alone.
+    /// Treats a hang-up on an isolated message as a rejection.
     fn handle_hang_up(&mut self, attempt: Attempt) {
         let local_topic = attempt.topic().to_owned();
         let topic = self.context.plan.map_out(&local_topic).0;

@@ -185,7 +185,7 @@ impl<'b> Batcher<'b> {
             }
         }
         self.show_connected(Some(took));
-        if self.triage.is_backing_off() && self.plan.endpoints.len() > 1 && self.begun.elapsed() > REFUSAL_PAUSE.max {
+        if self.triage.is_rejecting_all() && self.plan.endpoints.len() > 1 && self.begun.elapsed() > REFUSAL_PAUSE.max {
             return Err(("the remote rejects all messages".to_owned(), Duration::ZERO)); // tries the next address
         }
         Ok(())

@@ -291,3 +291,57 @@ fn overtaken_message_does_not_replace_newer_retained_one() {
         assert_eq!(*retained.lock(), [("closed".to_owned(), true), ("open".to_owned(), false)]);
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn single_acceptance_during_outage_does_not_condemn_backlog() {
+    // The accepted message is either a new one, or the retry of the newest one.
+    for (failure, lucky) in
+        [(0x80, 2_000), (0x87, 2_000), (0x80, 1_999)].map(|(code, n)| (Failure::ReasonCode(code), n))
+    {
+        simulate(1, async |network| {
+            let (cloud, edge) = Cloud::start(network, failure, json!({}));
+            cloud.lock().rejects = Box::new(|_| true);
+            edge.publish("a/1", 0..2_000, 1).await;
+            sleep(60 * SECOND).await;
+            cloud.lock().rejects = Box::new(move |numbers| numbers != [lucky]);
+            edge.publish("a/1", 2_000..lucky + 1, 1).await;
+            sleep(120 * SECOND).await;
+            assert_eq!((dead_letters(&edge).await, cloud.lock().accepted.clone()), (0, vec![lucky]));
+        });
+    }
+}
+
+#[test]
+fn bad_message_blocks_neither_slow_nor_parallel_bridge() {
+    for keys in [json!({"rate": 2}), json!({"rate": 0.02}), json!({"connections": 2})] {
+        for failure in [Failure::ReasonCode(0x87), Failure::HttpStatus(400)] {
+            simulate(1, async |network| {
+                let (cloud, edge) = Cloud::start(network, failure, keys.clone());
+                cloud.lock().rejects = Box::new(|numbers| numbers.contains(&0));
+                edge.publish("a/1", 0..1, 1).await;
+                sleep(5 * SECOND).await;
+                edge.publish("a/1", 1..4, 1).await;
+                edge.await_drained(900).await;
+                assert_eq!((dead_letters(&edge).await, cloud.lock().accepted.clone()), (1, vec![1, 2, 3]), "{keys}");
+            });
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn alternating_bad_messages_do_not_pile_up() {
+    for failure in [Failure::ReasonCode(0x80), Failure::HttpStatus(500)] {
+        simulate(1, async |network| {
+            let (cloud, edge) = Cloud::start(network, failure, json!({}));
+            cloud.lock().rejects = Box::new(|numbers| numbers.iter().any(|number| number % 2 == 1));
+            for second in 0..100 {
+                edge.publish("a/1", 2 * second..2 * second + 2, 1).await;
+                sleep(SECOND).await;
+            }
+            assert_eq!(cloud.lock().accepted.len(), 100);
+            assert!(edge.status().await.backlog < 20);
+        });
+    }
+}

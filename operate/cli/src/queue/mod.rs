@@ -174,7 +174,18 @@ pub(crate) fn run(queue: Queue) -> anyhow::Result<ExitCode> {
             let One { named, target } =
                 asking.confirm(|one| format!("Delete all messages of the queue {:?}?", one.named.name()))?;
             control::show(&target, &PurgeQueue { name: named.name() }, |gone| {
-                format!("{} taken out of the queue {:?}\n", show::messages(gone.messages), gone.name)
+                let bridge = gone.name.strip_prefix("bridge/").and_then(|name| name.split('/').next());
+                let hint = bridge.map(|bridge| {
+                    format!(
+                        "hint: to include the messages that are in flight, run `primer bridge pause {bridge}` first\n"
+                    )
+                });
+                format!(
+                    "{} taken out of the queue {:?}\n{}",
+                    show::messages(gone.messages),
+                    gone.name,
+                    hint.unwrap_or_default()
+                )
             })?;
         }
         Queue::Pause(One { named, target }) => control::show(&target, &PauseQueue { name: named.name() }, |queue| {
