@@ -41,8 +41,9 @@ closures, and its functions for texts, arrays, maps, blobs and numbers. `eval`, 
 Rules can read the variables that the file defines outside of rules, but cannot change them; `state` keeps data between
 messages. A named function (`fn`) can use only its own variables, and constants of the file as `global::NAME`.
 
-Unlike in plain Rhai, functions never modify a string: `trim`, `replace` and the others return a new one, and ignoring
-that result is an error. Functions that rearrange an array or a map in place, such as `sort`, also return it.
+Unlike in plain Rhai, `trim`, `replace` and similar functions return a new string, and ignoring that result is an error.
+Only `pop` modifies a string. Functions that rearrange an array or a map in place, such as `sort`, also return it. Those
+that add elements, such as `push`, don't, and using their result is an error.
 
 A duration is a number of milliseconds, or a text such as `\"500ms\"`, `\"5s\"`, `\"2m\"`, `\"1h\"`, `\"3d\"`.
 ";

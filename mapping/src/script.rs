@@ -24,7 +24,7 @@ use crate::{
     meter, name_check,
     options::{OnError, RuleOptions},
     rule::Rule,
-    unused_results::UnusedResults,
+    unused_results::{self, UnusedResults},
 };
 
 /// Maximum nesting depth of values in captured variables.
@@ -42,7 +42,6 @@ struct Script<'a> {
     ast: &'a AST,
     file: Arc<str>,
     constants: Option<Constants>,
-    unused_results: Arc<UnusedResults>,
 }
 
 /// Compiles a file.
@@ -59,16 +58,17 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
     let engine = &engines.group;
     let mut ast = engine.compile(text).map_err(|wrong| vec![error(wrong.position(), parse_text(&wrong))])?;
     ast.set_source(file);
-    let unused_results = Arc::new(UnusedResults::of(&ast));
+    let unused_results = Arc::new(UnusedResults::of(&ast, None));
     let mut mistakes = name_check::unknown(&ast, engine, &engines.catalogue);
     mistakes.extend(unused_results.errors(|name| engines.catalogue.is_only_for_strings(name)));
+    mistakes.extend(unused_results::missing_results(&ast));
     if !mistakes.is_empty() {
         return Err(mistakes.into_iter().take(ERRORS_PER_FILE_MAX).map(|(at, text)| error(at, text)).collect());
     }
     let (declared, constants) =
         evaluate(engine, &ast, &unused_results).map_err(|(at, message)| vec![error(at, message)])?;
     let edges = Edges::of(&ast);
-    let script = Script { ast: &ast, file: file.into(), constants, unused_results };
+    let script = Script { ast: &ast, file: file.into(), constants };
     let mut compiled = Vec::new();
     let mut errors = Vec::new();
     for one in declared {
@@ -154,6 +154,10 @@ fn rule(host: &Host, script: &Script<'_>, declared: Declared) -> Result<(Rule, S
     let limits = Limits { timeout: options.timeout.unwrap_or(limits.timeout), ..limits.clone() };
     let name = function.fn_name().to_owned();
     let function = taken(script, &id, &function).map_err(|error| format!("rule {id:?}: {error}"))?;
+    let catalogue = &host.engines().catalogue;
+    if let Some((_, error)) = function.unused_results.errors(|name| catalogue.is_only_for_strings(name)).next() {
+        return Err(format!("rule {id:?}: {error}"));
+    }
     let engine = Arc::clone(host.engines().of(options.stage));
     let rule = Rule {
         id: id.into(),
@@ -171,7 +175,7 @@ fn rule(host: &Host, script: &Script<'_>, declared: Declared) -> Result<(Rule, S
 
 /// Extracts the function of the rule `id` from the script.
 fn taken(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<Function, String> {
-    let Script { ast, file, constants, unused_results } = script;
+    let Script { ast, file, constants } = script;
     let captured = pointer.curry();
     let wanted = captured.len() + 1;
     let counts: Vec<usize> =
@@ -196,7 +200,7 @@ fn taken(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<Function, Str
         captured,
         body: destinations::body(ast, pointer.fn_name(), wanted),
         fields: Arc::new(FieldWatch::new(id, ast, pointer.fn_name(), wanted)),
-        unused_results: Arc::clone(unused_results),
+        unused_results: Arc::new(UnusedResults::of(ast, Some(pointer.fn_name()))),
         library: ast.shared_lib().clone(),
         constants: constants.clone(),
         source: file.as_ref().into(),

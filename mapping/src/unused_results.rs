@@ -1,4 +1,4 @@
-//! Detection of string functions whose result is thrown away.
+//! Detection of string functions whose result is thrown away, and of array functions whose missing result is used.
 //!
 //! In plain Rhai, `s.trim();` modifies `s` and returns nothing. In Primer, strings are immutable as in most languages,
 //! so that statement would silently do nothing. It is reported as an error instead: when the script is loaded if only
@@ -10,20 +10,37 @@ use rhai::{AST, ASTFlags, ASTNode, Expr, FnCallExpr, Position, Stmt};
 
 use crate::destinations;
 
-/// Functions that modify a string in place in plain Rhai, and return a new one here.
-const RETURN_NEW_STRING: [&str; 10] =
-    ["clear", "crop", "make_lower", "make_upper", "pad", "remove", "replace", "set", "trim", "truncate"];
+/// Functions that return a new string. In plain Rhai, most of them modify the string in place.
+const RETURN_NEW_STRING: [&str; 12] = [
+    "clear",
+    "crop",
+    "make_lower",
+    "make_upper",
+    "pad",
+    "remove",
+    "replace",
+    "set",
+    "to_lower",
+    "to_upper",
+    "trim",
+    "truncate",
+];
+
+/// Functions that modify an array in place and don't return it, because that would copy it for each element added.
+const RETURN_NO_ARRAY: [&str; 6] = ["append", "for_each", "insert", "push", "retain", "splice"];
 
 /// Calls of [`RETURN_NEW_STRING`] in a script whose results are unused, with the name of each function.
 #[derive(Debug, Default)]
 pub(crate) struct UnusedResults(BTreeMap<Position, &'static str>);
 
 impl UnusedResults {
-    pub(crate) fn of(ast: &AST) -> Self {
+    /// Finds the calls in a script. `rule` is the function of a rule, whose result is ignored if it is a string.
+    pub(crate) fn of(ast: &AST, rule: Option<&str>) -> Self {
         let mut unused = Self::default();
         unused.add_block(ast.statements(), false);
         for function in ast.iter_functions() {
-            unused.add_block(&destinations::body(ast, function.name, function.params.len()), true);
+            let body = destinations::body(ast, function.name, function.params.len());
+            unused.add_block(&body, rule != Some(function.name));
         }
         // The script's own function of the same name may well have an effect.
         unused.0.retain(|_, name| ast.iter_functions().all(|function| function.name != *name));
@@ -58,6 +75,37 @@ impl UnusedResults {
                 true
             });
         }
+    }
+}
+
+/// Returns an error for each use of the result of a function in [`RETURN_NO_ARRAY`], as in `a = a.push(1)`.
+pub(crate) fn missing_results(ast: &AST) -> Vec<(Position, String)> {
+    let mut errors = Vec::new();
+    ast.walk(&mut |path| {
+        if let Some(ASTNode::Expr(Expr::MethodCall(call, position))) = path.last()
+            && let Some(name) = RETURN_NO_ARRAY.into_iter().find(|name| call.name == *name)
+            && ast.iter_functions().all(|function| function.name != name)
+            && is_operand(path)
+        {
+            let advice = if name == "retain" { "use `filter`" } else { "call it in a statement of its own" };
+            errors.push((*position, format!("`{name}` modifies an array in place and does not return it: {advice}")));
+        }
+        true
+    });
+    errors
+}
+
+/// Returns true if the value of the last node is assigned, passed to a function, or used in a chain.
+fn is_operand(path: &[ASTNode<'_>]) -> bool {
+    let [.., parent, ASTNode::Expr(child)] = path else { return false };
+    match parent {
+        ASTNode::Expr(Expr::Dot(link, ..) | Expr::Index(link, ..)) if ptr::eq(&link.rhs, *child) => {
+            is_operand(&path[..path.len() - 1])
+        }
+        ASTNode::Expr(_) | ASTNode::Stmt(Stmt::Var(..) | Stmt::Assignment(_) | Stmt::FnCall(..) | Stmt::For(..)) => {
+            true
+        }
+        _ => false,
     }
 }
 

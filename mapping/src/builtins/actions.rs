@@ -207,8 +207,9 @@ pub(crate) mod output_functions {
     #[rhai_fn(return_raw)]
     pub fn append(ctx: NativeCallContext, log: ImmutableString, message: Dynamic) -> Fallible<()> {
         name::check(&log).map_err(|error| format!("the log {:?}: {error}", cut(&log)))?;
-        let message =
-            message.try_cast::<Msg>().ok_or("append takes a message: make one with message(topic, payload)")?;
+        let message = message
+            .try_cast::<Msg>()
+            .ok_or("append takes a message for a log: make one with message(topic, payload), or join strings with +")?;
         with_call(&ctx, |call| {
             call.output(Target::Queue(format!("{LOG}{log}")), message, ctx.call_position()).map(|_| ())
         })?

@@ -135,6 +135,20 @@ fn level_range(topic: &str, index: i64) -> Option<std::ops::Range<usize>> {
     Some(start..start + level.len())
 }
 
+/// Returns true if every parser reads the payload as `encoded`: it has no leniencies such as `nan`, and no duplicate key.
+fn is_strict_json(payload: &[u8], encoded: &[u8]) -> bool {
+    let members = |json: &[u8]| {
+        let (mut count, mut is_in_string, mut is_escaped) = (0, false, false);
+        for byte in json {
+            is_in_string ^= *byte == b'"' && !is_escaped;
+            is_escaped = *byte == b'\\' && !is_escaped;
+            count += usize::from(*byte == b':' && !is_in_string);
+        }
+        count
+    };
+    serde_json::from_slice::<serde::de::IgnoredAny>(payload).is_ok() && members(payload) == members(encoded)
+}
+
 /// Replaces the payload, unless `encoded` is merely another spelling of its value.
 ///
 /// Rhai writes a property back after most method calls on it, even after `msg.json.keys()`. That must not reorder keys
@@ -293,7 +307,10 @@ pub(crate) mod message_functions {
     #[rhai_fn(set = "json", return_raw)]
     pub fn set_json(ctx: NativeCallContext, msg: &mut Msg, value: Dynamic) -> Fallible<()> {
         let json = values::to_json(&value).map_err(|error| format!("as JSON: {error}"))?;
-        set_encoded(&ctx, msg, json, |payload| values::to_json(&values::from_json(payload).ok()?).ok())
+        set_encoded(&ctx, msg, json, |payload| {
+            let again = values::to_json(&values::from_json(payload).ok()?).ok()?;
+            is_strict_json(payload, &again).then_some(again)
+        })
     }
 
     /// Payload decoded from CBOR. Invalid CBOR is an error. Can be set, also by field.

@@ -75,7 +75,7 @@ struct Field {
     parent: Path,
     name: String,
     position: Position,
-    /// Other names that the rule reads from the same map. The author knows those, so they are no suggestion.
+    /// Other names that the rule reads from the same map. The author knows those, so they are not suggested.
     siblings: BTreeSet<String>,
     is_seen: AtomicBool,
     /// Number of payloads that had the map, but not the field.

@@ -199,14 +199,14 @@ mod array_functions {
         Ok(order(ctx, array)?.into_iter().rev().collect())
     }
 
-    /// Sorts numbers or texts in place, in ascending order, and returns the array.
+    /// Sorts numbers or strings in place, in ascending order, and returns the array.
     #[rhai_fn(return_raw)]
     pub fn sort(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
         *array = order(ctx, array)?;
         Ok(array.clone())
     }
 
-    /// Sorts numbers or texts in place, in descending order, and returns the array.
+    /// Sorts numbers or strings in place, in descending order, and returns the array.
     #[rhai_fn(return_raw)]
     pub fn sort_desc(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
         *array = order_desc(ctx, array)?;
@@ -260,7 +260,7 @@ mod array_functions {
     }
 
     /// Removes repeated elements in place, and returns the array. The function compares an element with the next, and
-    /// returns `true` if the next is to be removed.
+    /// returns `true` to remove the next one.
     #[rhai_fn(name = "dedup", return_raw)]
     pub fn dedup_by(ctx: NativeCallContext, array: &mut Array, comparer: FnPtr) -> Outcome<Array> {
         dedup_with(array, |one, other| {

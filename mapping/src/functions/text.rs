@@ -1,4 +1,4 @@
-//! Script functions for texts, where Rhai has no function or checks the size too late.
+//! Script functions for strings, where Rhai has no function or checks the size too late.
 
 use rhai::{Array, Dynamic, INT, ImmutableString, Module, NativeCallContext, plugin::*};
 

@@ -16,6 +16,7 @@ fn evaluate(expression: &str, payload: &str) -> String {
 fn string_functions_return_new_string() {
     for (expression, expected) in [
         (r#"msg.text.trim() == "a b""#, "true"),
+        (r#"[msg.payload == " a b ", "a" != msg.payload]"#, "[true,true]"),
         (r#""rooms/" + msg.text.replace(" ", "_")"#, r#""rooms/_a_b_""#),
         (r#"msg.text.trim().replace(' ', '/').to_upper()"#, r#""A/B""#),
         (r#"[msg.text.replace(' ', ""), msg.text.replace("a", 'x')]"#, r#"["ab"," x b "]"#),
@@ -55,8 +56,12 @@ fn rearranging_functions_return_their_container() {
 /// A script from the Rhai book must not silently stop trimming.
 #[test]
 fn unused_string_result_is_error() {
-    for body in ["let s = msg.text; s.trim(); ok", "msg.text.replace(\"a\", \"b\"); ok", "for s in [] { s.trim() } ok"]
-    {
+    for body in [
+        "let s = msg.text; s.trim(); ok",
+        "msg.text.replace(\"a\", \"b\"); ok",
+        "for s in [] { s.trim() } ok",
+        "msg.topic.replace(\"a\", \"b\");",
+    ] {
         let errors = load_errors(&format!("rule(\"r\", \"a\", |msg| {{ {body} }});")).to_string();
         assert!(errors.contains("unused result of"), "{body}: {errors}");
     }
@@ -94,4 +99,23 @@ fn reading_through_methods_keeps_payload_bytes() {
         let called = run_on(&format!("let v = msg.{expression}; publish(\"out\", msg);"), &message("a", payload));
         assert_eq!(text(&called.outputs[0].message), payload, "{expression}");
     }
+}
+
+#[test]
+fn assignment_replaces_ambiguous_json() {
+    for payload in [r#"{"site":"b","site":"a","t":null}"#, r#"{"site":"a","t":nan}"#] {
+        let called = run_on("msg.json.site = \"a\"; publish(\"out\", msg);", &message("a", payload));
+        assert_eq!(text(&called.outputs[0].message), r#"{"site":"a","t":null}"#);
+    }
+}
+
+#[test]
+fn using_result_of_push_is_error() {
+    for body in ["a = a.push(2);", "let n = a.push(2).len();", "publish(\"t\", a.retain(|x| x > 1));"] {
+        let errors = load_errors(&format!("rule(\"r\", \"a\", |msg| {{ let a = [1]; {body} ok }});")).to_string();
+        assert!(errors.contains("does not return it"), "{body}: {errors}");
+    }
+    let valid =
+        "{ let m = #{ a: [1] }; m.a.push(2); if true { m[\"a\"].push(3) } [4].for_each(|| m.a.push(this)); m.a }";
+    assert_eq!(evaluate(valid, ""), "[1,2,3,4]");
 }

@@ -56,7 +56,7 @@ fn a_broad_script_has_no_false_errors() {
             for n in range(0, 3) { x += n; } for c in "abc".chars() { print(c); }
             while x > 0 { x -= 1; } do { x += 1; } until x > 3;
             let t = switch x { 1 => "one", 2..=5 if x > 3 => "few", _ => "many" };
-            let s = `hello ${t} ${x + 1}`; s = s.trim(); s.to_upper(); s.split(" "); s.sub_string(0, 2); s[0..2];
+            let s = `hello ${t} ${x + 1}`; s = s.trim().to_upper(); s.split(" "); s.sub_string(0, 2); s[0..2];
             try { throw "x"; } catch (err) { print(err); }
             if is_def_var("x") && is_def_fn("twice", 1) && type_of(x) == "i64" && x in list { print(1); debug(x); }
             let y = table?.b?[2]?.c ?? 0; let z = msg.json?.a; table.b[2].c;

@@ -4,6 +4,7 @@
 //! - Tags 2 and 3 (large integers) and 4 (decimal fractions) are numbers. Other tags are dropped, and only their
 //!   content is kept: a time with tag 1 is written back as a plain number.
 //! - Map keys are texts. Integer keys are converted to text (`1` is `"1"`), and other keys are an error.
+//!   So is a duplicate key (RFC 8949, 5.6).
 //! - Floats of 16, 32 and 64 bits are read. Floats are written with 32 bits if this preserves the value,
 //!   otherwise with 64 bits.
 //! - Maps are written in the order of their keys, so equal values have equal bytes.
@@ -103,7 +104,9 @@ fn read_map(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Res
             }
         };
         room.take(map.is_empty()).map_err(|what| wrong(source, what))?;
-        map.insert(key, read(source, room, depth_left)?);
+        if map.insert(key, read(source, room, depth_left)?).is_some() {
+            return Err(ValueError::Cbor { offset: at, what: "duplicate key".to_owned() });
+        }
     }
     Ok(map.into())
 }

@@ -130,6 +130,11 @@ fn join(operands: &[&mut Dynamic]) -> Outcome<String> {
 pub(super) fn register(engine: &mut Engine) {
     // Otherwise Rhai's own operators come first.
     engine.set_fast_operators(false);
+    // Otherwise `msg.payload == "ON"` would silently be false.
+    for (name, is_equal) in [("==", true), ("!=", false)] {
+        engine.register_fn(name, move |bytes: rhai::Blob, text: &str| (bytes == text.as_bytes()) == is_equal);
+        engine.register_fn(name, move |text: &str, bytes: rhai::Blob| (bytes == text.as_bytes()) == is_equal);
+    }
     engine.register_fn("-", |number: Number| -number.to_float());
     for (name, round) in ROUNDINGS {
         engine.register_fn(name, |int: INT| int);
