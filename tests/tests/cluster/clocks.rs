@@ -217,3 +217,19 @@ fn record_dated_in_future_does_not_suspend_max_age() {
     publish_numbers(&node, "t", 1..10);
     eventually("the records are deleted", || records(&node).is_empty());
 }
+
+#[test]
+#[ignore = "needs faketime"]
+fn follower_gets_new_records_after_clock_is_set_back() {
+    let folder = ScratchDir::new("clock");
+    let node = with_clock(&folder.write("time", "+1d")).args(&["--data", "data"]).start();
+    json(&node, &["log", "create", "l", "--bind", "t"]);
+    publish_numbers(&node, "t", 0..1);
+    let mut follower = worker(&node, "$log/l/from/1h/#");
+    expect_numbers(&mut follower, 0..1);
+    folder.write("time", "+0");
+    thread::sleep(Duration::from_secs(3)); // faketime caches the file
+    publish_numbers(&node, "t", 1..3);
+    expect_numbers(&mut follower, 1..3);
+    against(&node, "log read l --from 1h --to 2h").failed(1, &["empty time range"]);
+}

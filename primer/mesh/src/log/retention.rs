@@ -25,8 +25,8 @@ pub struct Cutoff {
     pub unix_ms: u64,
     /// Offset from which all records stay, whatever their times.
     pub offset_max: u64,
-    /// True if the oldest record is dated in the future. It then goes as soon as a later record is too old. Waiting for
-    /// its date would suspend the maximum age for as long as a clock was once ahead.
+    /// True if the oldest record is dated in the future. It is then deleted as soon as a later record is too old.
+    /// Waiting for its date would suspend the maximum age for as long as a clock was once ahead.
     pub is_oldest_ahead: bool,
 }
 

@@ -35,7 +35,6 @@ use super::{
 };
 use crate::{
     budget::{Budget, KeptCharge},
-    clock::unix_ms_of,
     cluster::Confirmation,
 };
 
@@ -90,6 +89,8 @@ struct Reading {
     filter: Option<Arc<str>>,
     /// Times of the wanted records, in milliseconds since 1970.
     times: Range<u64>,
+    /// For a follower, the end of the log when it started. Later records are new, whatever their own times say.
+    live_from: u64,
     pages: mpsc::Sender<Result<Records, LogError>>,
     /// True if the reader goes on with the outbox while the log is out of reach.
     is_provisional: bool,
@@ -131,8 +132,21 @@ impl Reader {
                 let seen = so_far.or(seen_before);
                 let anchor = shared.first.get().and_then(|first| first.anchor);
                 let times = times.start.max(since_unix_ms)..times.end;
-                let reading =
-                    Reading { logs: own, log, filter, times, pages: sender.clone(), is_provisional, seen, anchor };
+                let live_from = match end.is_none() && times.start > 0 {
+                    true => own.resolve(&log, Start::Latest).await.unwrap_or(0),
+                    false => u64::MAX,
+                };
+                let reading = Reading {
+                    logs: own,
+                    log,
+                    filter,
+                    times,
+                    live_from,
+                    pages: sender.clone(),
+                    is_provisional,
+                    seen,
+                    anchor,
+                };
                 let offset = match offset {
                     Some(offset) => offset,
                     None => reading.read_last(&shared).await?,
@@ -399,7 +413,13 @@ impl Reading {
 
     /// Decodes the records whose times are wanted.
     fn decode_in_time(&self, rows: impl Iterator<Item = encoded::Row>) -> Vec<Record> {
-        rows.filter_map(Record::decode).filter(|record| self.times.contains(&unix_ms_of(record.time))).collect()
+        let wanted = rows.filter(|row @ (offset, batch_unix_ms, _)| {
+            // The time of a batch never decreases, even if the clock is set back.
+            let is_live = *offset >= self.live_from;
+            self.times == (0..u64::MAX)
+                || self.times.contains(&if is_live { *batch_unix_ms } else { encoded::time_of(row) })
+        });
+        wanted.filter_map(Record::decode).collect()
     }
 
     fn charged(&self, records: Vec<Record>, end: Option<u64>) -> Records {

@@ -206,15 +206,13 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandConte
     let to = request.to.map_or(Ok(Start::Latest), |to| to.start("to"))?;
     let since_unix_ms = log.logs().time_of(from).or(request.since_unix_ms);
     let until_unix_ms = log.logs().time_of(to).or(request.until_unix_ms);
+    check_selection(since_unix_ms.zip(until_unix_ms), request.last && log.filter.is_some())?;
     let mut shown = Shown::new(request.max, request.payload_max, context)?;
     let token = request.provisional;
     let log = &if token.is_some() { log.provisional() } else { log };
     let shared = log.logs().find(log.name()).await?;
     let mut seen = seen_records(token.as_deref(), || provisional::all_so_far(log.logs(), &shared))?;
     let at = |offset| Bookmark::at(Start::Offset(offset));
-    if request.last && log.filter.is_some() {
-        return Err("`last` and `topic` do not go together: give `from` an age, such as 1h".into());
-    }
     // The first page of a caller has no token yet, and has to tell of the provisional records.
     let end = log.provisional().offset_up_to_end(to).await?;
     let mut next = match from {
@@ -264,7 +262,8 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandConte
         records: page.items,
         next,
         end,
-        since_unix_ms,
+        since_unix_ms: since_unix_ms.filter(|_| !follows || next < end), // a follower that has caught up gets all
+
         until_unix_ms,
         skipped,
         hidden,
@@ -273,14 +272,24 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandConte
     })
 }
 
+fn check_selection(times: Option<(u64, u64)>, has_last_and_topic: bool) -> Outcome<()> {
+    if times.is_some_and(|(since, until)| since >= until) {
+        return Err("empty time range: `from` must be before `to`, and a date means the start of that day".into());
+    }
+    if has_last_and_topic {
+        return Err("`last` and `topic` do not go together: give `from` an age, such as 1h".into());
+    }
+    Ok(())
+}
+
 /// Parses the `provisional` token of a request into the provisional records that the caller has seen.
 fn seen_records(token: Option<&str>, all_so_far: impl FnOnce() -> Option<SeenRecords>) -> Outcome<Option<SeenRecords>> {
     match token {
         None | Some("earliest") => Ok(None),
         Some("latest") => Ok(all_so_far()),
-        Some(token) => SeenRecords::from_token(token)
-            .map(Some)
-            .ok_or_else(|| "`provisional` is earliest, latest, or as in the last page".into()),
+        Some(token) => SeenRecords::from_token(token).map(Some).ok_or_else(|| {
+            format!("`provisional` must be earliest, latest or the value from the last page, got {token:?}").into()
+        }),
     }
 }
 
