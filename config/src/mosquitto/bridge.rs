@@ -70,12 +70,16 @@ pub struct BridgeSession {
 }
 
 impl BridgeSession {
-    /// Returns true for the client identifier of this session.
+    /// Returns true for this session's client identifier. A default identifier is only a pattern, because the host name
+    /// may have changed, so such a session must also subscribe like a bridge.
     #[must_use]
-    pub fn matches(&self, client_id: &str) -> bool {
-        // The database may come from another machine, so any host name matches.
-        let host = || client_id.strip_prefix("local.")?.strip_suffix(&self.connection)?.strip_suffix('.');
-        self.client_id.as_ref().map_or_else(|| host().is_some(), |own| own == client_id)
+    pub fn matches(&self, client_id: &str, subscribes_like_bridge: bool) -> bool {
+        // Before 2.1, mosquitto uses only the first word of the name.
+        let names = [&*self.connection, self.connection.split(' ').next().unwrap_or_default()];
+        let has_name =
+            |rest: &str| names.iter().any(|name| rest.strip_suffix(name).is_some_and(|host| host.ends_with('.')));
+        let is_default = || subscribes_like_bridge && client_id.strip_prefix("local.").is_some_and(has_name);
+        self.client_id.as_ref().map_or_else(is_default, |own| own == client_id)
     }
 }
 

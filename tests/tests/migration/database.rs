@@ -112,7 +112,7 @@ fn bridges_are_identified_from_configuration() {
         let (files, port, cloud_port) = (ScratchDir::new("import"), free_port(), free_port());
         let config = format!(
             "user root\nlistener {port} 127.0.0.1\nallow_anonymous true\npersistence true\npersistence_location {}/\n\
-             connection cloud\naddress 127.0.0.1:{cloud_port}\n{identity}\ntopic # out 1 up/ van/\n",
+             connection cloud one\naddress 127.0.0.1:{cloud_port}\n{identity}\ntopic # out 1 up/ van/\n",
             files.display()
         );
         let config = files.write("edge.conf", config).to_string_lossy().into_owned();
@@ -130,6 +130,8 @@ fn bridges_are_identified_from_configuration() {
 
         let import = |more: &[&str]| ran::run(&[&["import", &files.arg("mosquitto.db"), "--data"], more].concat(), b"");
         import(&[&files.arg("guessed")]).said(3, &["--mosquitto-config"]);
+        let wrong = files.write("other.conf", "port 1883").to_string_lossy().into_owned();
+        import(&[&files.arg("wrong"), "--mosquitto-config", &wrong]).said(3, &["will not be forwarded"]);
         let data = files.arg("primer");
         import(&[&data, "--mosquitto-config", &config]).printed(0, &["1 sessions", "50 messages into the outbox"]);
         ran::run(&["import", &config, "-o", &files.arg("primer.toml")], b"").said(0, &["--mosquitto-config"]);

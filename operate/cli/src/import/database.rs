@@ -24,15 +24,17 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
         Some(config) => bridge_sessions(config, &ThisMachine).with_context(nothing_imported)?,
         None => find_bridges(file),
     };
-    let bridge_of = |id: &str| bridges.iter().find(|session| session.matches(id)).map(|session| &*session.bridge);
+    let bridge_of = |id: &str, is_like_bridge| {
+        bridges.iter().find(|session| session.matches(id, is_like_bridge)).map(|session| &*session.bridge)
+    };
     let converted = primer_dump::convert_mosquitto(&bytes, bridge_of, env!("CARGO_PKG_VERSION"), SystemTime::now());
     let Converted { dump, sessions, subscriptions, waiting, retained, outboxes, possible_bridges, mut omissions } =
         converted.with_context(nothing_imported)?;
-    // The configuration that was found may be the wrong one.
-    omissions.extend(possible_bridges.iter().filter(|_| config.is_none()).map(|client_id| {
+    // The configuration may be the wrong one, or may have changed.
+    omissions.extend(possible_bridges.iter().map(|client_id| {
         format!(
             "{client_id:?} was imported as a client's session. If it is one of mosquitto's own bridges, its messages \
-             will not be forwarded\nhint: import again into an empty directory, and specify --mosquitto-config"
+             will not be forwarded\nhint: import again into an empty directory, with the right --mosquitto-config"
         )
     }));
 

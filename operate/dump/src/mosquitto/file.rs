@@ -18,7 +18,7 @@
 //! Fields of 8 bytes have the byte order of the machine that wrote the file, and all others are big-endian. Times are
 //! seconds since 1970, and 0 stands for none. The file has no checksum.
 //!
-//! A file is rejected only if its chunks cannot be told apart. A chunk with invalid contents is skipped and reported.
+//! A file is rejected only if the boundaries of its chunks are lost. A chunk with invalid contents is skipped and reported.
 
 use std::collections::BTreeMap;
 
@@ -233,9 +233,9 @@ impl<'f> Rest<'f> {
 }
 
 /// Adds the properties that are forwarded to subscribers. mosquitto stores some that MQTT forbids, such as a response
-/// topic with a wildcard. Those are left out, and make the result an error.
+/// topic with a wildcard. Those are skipped, and make the result an error.
 fn add_properties<'f>(all: &mut Properties<'f>, encoded: &'f [u8]) -> Read<()> {
-    const INVALID: &str = "invalid property (the message was imported without it)";
+    const INVALID: &str = "invalid property in a message";
     let mut rest = Rest(encoded);
     let mut result = Ok(());
     while !rest.0.is_empty() {

@@ -42,7 +42,7 @@ pub struct Converted {
     pub outboxes: BTreeMap<String, usize>,
     /// Client identifiers of the imported sessions that have waiting messages, and subscribe like a bridge.
     pub possible_bridges: Vec<String>,
-    /// A sentence for each thing that the dump may lack.
+    /// A sentence for each thing that the dump may lack or repeat.
     pub omissions: Vec<String>,
 }
 
@@ -59,13 +59,13 @@ struct Turn {
 /// Converts the bytes of a `mosquitto.db`. `program` is the version for the first line of the dump.
 ///
 /// mosquitto keeps the outbox of a bridge as a session. `bridge_of` returns the name of the bridge that has a client
-/// identifier, if any.
+/// identifier, if any. Its second argument says whether the session subscribes like a bridge.
 ///
 /// # Errors
 /// The file is no such database, has an unknown format, or is damaged.
 pub fn convert_mosquitto<'b>(
     file: &[u8],
-    bridge_of: impl Fn(&str) -> Option<&'b str>,
+    bridge_of: impl Fn(&str, bool) -> Option<&'b str>,
     program: &str,
     now: SystemTime,
 ) -> Result<Converted, DatabaseError> {
@@ -79,8 +79,10 @@ pub fn convert_mosquitto<'b>(
     let now_unix_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let mut destinations = BTreeMap::<Turn, Vec<Destination>>::new();
     for (client_id, session) in &database.sessions {
-        if let Some(bridge) = bridge_of(client_id) {
+        let is_like_bridge = session.subscriptions.iter().all(|one| one.no_local() && one.retain_as_published());
+        if let Some(bridge) = bridge_of(client_id, is_like_bridge) {
             let count = converted.outboxes.entry(bridge.to_owned()).or_default();
+            converted.omissions.extend(duplicates_warning(bridge, client_id, session, *count));
             // A remote that has not seen the PUBREL may not have delivered the message, so it is sent again too.
             for (turn, delivery) in turns(session, |phase| phase != Phase::Incoming) {
                 let topic = database.messages[&delivery.message].topic;
@@ -90,8 +92,7 @@ pub fn convert_mosquitto<'b>(
             continue;
         }
         let waiting = add_waiting(client_id, session, &mut destinations);
-        let is_as_bridge = |one: &file::Subscription<'_>| one.no_local() && one.retain_as_published();
-        if waiting > 0 && session.subscriptions.iter().all(is_as_bridge) {
+        if waiting > 0 && is_like_bridge {
             converted.possible_bridges.push((*client_id).to_owned());
         }
         let line = session_line(client_id, session, now_unix_s);
@@ -134,7 +135,7 @@ fn omissions(database: &Database<'_>) -> Vec<String> {
         all.push(text.to_owned());
     }
     for (problem, (count, offset)) in &database.problems {
-        all.push(format!("skipped {count} records, the first at byte {offset}: {problem}"));
+        all.push(format!("skipped: {problem} (count: {count}, first at byte {offset})"));
     }
     for (client_id, session) in &database.sessions {
         let count = session.deliveries.iter().filter(|delivery| delivery.phase == Phase::Incoming).count();
@@ -146,6 +147,19 @@ fn omissions(database: &Database<'_>) -> Vec<String> {
         }
     }
     all
+}
+
+/// Returns a warning if a bridge's session has messages that the remote may get twice. `imported` is the number of
+/// messages from other sessions of the bridge.
+fn duplicates_warning(bridge: &str, client_id: &str, session: &file::Session<'_>, imported: usize) -> Option<String> {
+    let is_exchange =
+        |delivery: &Delivery| delivery.qos == 2 && matches!(delivery.phase, Phase::Sent | Phase::Released);
+    let reason = if imported > 0 && !session.deliveries.is_empty() {
+        format!("it has several sessions with messages, among them {client_id:?}")
+    } else {
+        session.deliveries.iter().any(is_exchange).then(|| "some were in flight at QoS 2".to_owned())?
+    };
+    Some(format!("the bridge {bridge} may send messages twice: {reason}"))
 }
 
 fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -> Session<'static> {
