@@ -88,10 +88,10 @@ pub enum Preset {
 #[non_exhaustive]
 pub enum PresetError {
     /// The user name is needed as a topic level, and is not valid as one.
-    #[error("user name {0:?} is not a valid topic level: it must not contain +, #, /, %u or %c, or start with $")]
+    #[error("user name {0:?} is not a valid topic level: it must not contain +, #, / or %, or start with $")]
     InvalidName(String),
     /// The topic would grant more than one device's topics.
-    #[error("invalid device topic {0:?}: it must not be empty, contain +, #, %u or %c, start with $, or end with /")]
+    #[error("invalid device topic {0:?}: it must not be empty, contain +, # or %, start with $, or end with /")]
     InvalidTopic(String),
     /// A topic was given for a set that doesn't depend on one.
     #[error("a topic can only be specified with the sets sensor, tasmota, shelly, esphome and zigbee2mqtt")]
@@ -116,7 +116,7 @@ impl Preset {
     /// Fails if the topic, or the user name in its place, would make the rules match other devices' topics.
     pub fn rules(self, user: &str, topic: Option<&str>) -> Result<Vec<AclRule>, PresetError> {
         let is_literal = |topic: &str| {
-            check_topic(topic).is_ok() && !acl::has_names(topic) && !topic.starts_with('$') && !topic.ends_with('/')
+            check_topic(topic).is_ok() && !topic.contains('%') && !topic.starts_with('$') && !topic.ends_with('/')
         };
         let device = match (self.default_topic(user), topic) {
             (None, None) => "",

@@ -40,7 +40,7 @@ pub(super) fn judge(
     }
     hub.access.devices.service().map_or(Ok(()), |service| service.admit(&mut identity))?;
     if !Will::admit(hub, &identity, &mut request.will) {
-        return Err((ReasonCode::NOT_AUTHORIZED, "the will's topic"));
+        return Err((ReasonCode::NOT_AUTHORIZED, "no permission to publish to the will's topic"));
     }
     if hub.registry.get(&identity.client_id).is_none() && hub.tenants.is_greedy(&hub.plane.budget, &identity) {
         let why = "the sessions of this user, or of this address, have their share of the memory";
