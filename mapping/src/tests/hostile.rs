@@ -272,7 +272,7 @@ fn small_elements_do_not_make_large_values() {
 fn slow_natives_end_by_the_clock() {
     for script in [
         "let s = repeat(\"x\", 1000000); loop { sha256(s); }",
-        "let s = repeat(\"x\", 1000000); loop { s.to_upper(); }",
+        "let s = repeat(\"x\", 1000000); loop { let t = s.to_upper(); }",
         "let s = repeat(\"x \", 30000); loop { regex_is_match(s, \"(?:[a-z]{1,40}[ab]{1,20}){1,20}zz\"); }",
         "let s = \"[\" + repeat(\"1,\", 30000) + \"1]\"; loop { json(s); }",
         "let a = []; a.pad(60000, \"abc\"); loop { a.sort(); a.reverse(); let b = a == a; }",
