@@ -217,6 +217,8 @@ pub(crate) fn pair(more: &[&str]) -> Pair {
     let pair = Pair { nodes: [start(0), start(1)], relays };
     for (at, node) in pair.nodes.iter().enumerate() {
         let _line = node.wait_for_line(&format!("Connected to node node{}", 1 - at));
+        // A node that is cut off before this line refuses all clients.
+        let _line = node.wait_for_line("has the users of its cluster");
     }
     pair
 }
