@@ -8,7 +8,6 @@ use std::{
 
 use primer::{
     ConsumeOptions, Consumer, Definition, Delivery, Durability, Full, Group, KeyOf, Node, Queue, error::QueueError,
-    internal::frontend::name::DEAD,
 };
 use primer_broker::bridging::{Bridging, OutletRoute};
 use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};
@@ -127,16 +126,6 @@ fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) ->
 }
 
 fn define(node: &Node, name: &str, definition: Definition) -> Result<Queue, QueueError> {
-    // A remote that refuses everything must not cost more messages than an outage.
-    let dead = format!("{DEAD}{name}");
-    let Definition { max_messages: messages_max, max_bytes: bytes_max, .. } = &definition;
-    if node.backend().defined_as(&dead) == Definition::dead_letters() {
-        let usual = Definition::dead_letters();
-        let messages_max = usual.max_messages.max(*messages_max);
-        let bytes_max = usual.max_bytes.max(*bytes_max);
-        node.define(&dead, Definition { max_messages: messages_max, max_bytes: bytes_max, ..usual })?;
-        node.find_queue(&dead).map_or(Ok(()), |queue| queue.redefine(node.backend().defined_as(&dead)))?;
-    }
     match node.find_queue(name) {
         Some(queue) if *queue.definition() == definition => Ok(queue),
         Some(queue) => queue.redefine(definition).map(|()| queue),

@@ -154,6 +154,7 @@ impl Report {
             bytes: info.bytes,
             max_bytes: info.definition.bytes_limit(),
             dropped: info.counts.trimmed + info.counts.evicted + info.counts.refused,
+            last_trim: info.last_trim.clone().filter(|_| info.has_trimmed),
             expired: info.counts.expired,
             dead_letters: dead.map_or(0, |dead| dead.info().messages),
         });
@@ -291,9 +292,10 @@ pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
     });
     // Each outage fills the outbox. That is a trouble of its own only once messages are lost. This holds from
     // the first second, because the nodes of a cluster do not reach `DOWN_MS` at the same moment.
-    let full = full_ms.filter(|ms| *ms == 0 || !is_down).map(|ms| {
+    let trim = status.lanes.iter().find_map(|lane| lane.last_trim.as_ref());
+    let full = trim.map(|_| 0).or(full_ms).filter(|ms| *ms == 0 || !is_down).map(|ms| {
         let (severity, when) = match ms {
-            0 => (Severity::Fault, "is full".to_owned()),
+            0 => (Severity::Fault, trim.map_or_else(|| "is full".to_owned(), |trim| format!("is full ({trim})"))),
             _ => (Severity::Warning, format!("is full in {}", span(ms))),
         };
         let text = format!("the outbox of the bridge {name} {when}");

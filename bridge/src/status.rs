@@ -104,6 +104,8 @@ pub struct LaneStatus {
     pub max_bytes: Option<u64>,
     /// Number of messages that the full lane or the full disk has dropped or refused.
     pub dropped: u64,
+    /// Description of a trim within the last minute, which names the limit and the user who lost the most.
+    pub last_trim: Option<String>,
     /// Number of messages dropped at the end of the time to live.
     pub expired: u64,
     /// Number of messages in the dead letters of the lane.

@@ -190,19 +190,40 @@ pub(crate) const SUMMARY_MEMORY_SHARE: u64 = 4;
 /// Maximum length of any summary, so that a damaged file cannot use up the memory.
 pub(crate) const SUMMARY_BYTES_MAX: u64 = segment_bytes(DOUBLINGS_MAX) / SUMMARY_SHARE;
 
+/// Number of segments whose index by queue is kept in memory: the active one, and the one that is being summarized.
+pub(crate) const MEMORY_INDEXES_MAX: usize = 2;
+
+/// Bytes of other records that one entry of an index may bridge between two records: about a block.
+pub(crate) const INDEX_GAP_BYTES_MAX: u64 = 8 << 10;
+
+/// Most bytes of records that one entry of an index covers.
+pub(crate) const INDEX_CLUSTER_BYTES_MAX: u64 = 256 << 10;
+
+/// Number of other rows that a read passes over without consulting an index.
+pub(crate) const SCAN_SLACK_MAX: u32 = 64;
+
 /// Most messages and bytes of a run in a summary. They bound the error of the mean size.
-pub(crate) const RUN_MESSAGES_MAX: u16 = 512;
+pub(crate) const RUN_MESSAGES_MAX: u64 = 512;
 pub(crate) const RUN_CONTENT_BYTES_MAX: u32 = 128 << 10;
 
-/// Maximum number of other rows among those of a run. A read may have to pass over all of them.
-pub(crate) const RUN_SLACK_MAX: u16 = 4_096;
+/// Maximum number of other rows among those of a run. It keeps the records of two processes in separate runs.
+pub(crate) const RUN_SLACK_MAX: u32 = (SEQUENCE_GAP / 2) as u32;
 
-/// Maximum time between the expiries in a run.
-pub(crate) const RUN_EXPIRY_SLACK_MS_MAX: u16 = 60_000;
+/// Runs in one summary after which several users share runs, and the length of a run that stays its user's.
+pub(crate) const UNMIXED_RUNS: usize = 512;
+pub(crate) const UNMIXED_RUN_MIN: u64 = 256;
 
-/// Runs of a queue in one summary after which several users share runs, and the length of a run that stays its user's.
-pub(crate) const UNMIXED_RUNS: usize = 256;
-pub(crate) const UNMIXED_RUN_MIN: u16 = 256;
+/// Users whose bytes are recorded for each segment. Eviction cannot tell more users of similar size apart.
+pub(crate) const USAGE_USERS_MAX: usize = 256;
+
+/// Divisor of the live bytes. Nothing is evicted while the queues that may lose messages hold less than this part.
+pub(crate) const EVICTABLE_SHARE_MIN: u64 = 32;
+
+/// Number of expiry times that are sampled from a segment in which all messages expire.
+pub(crate) const EXPIRY_SAMPLES: u64 = 256;
+
+/// Divisor of a segment: at the disk limit, one with so many expired bytes is read before anything is evicted.
+pub(crate) const EXPIRED_SHARE: u64 = 16;
 
 /// Sequence numbers that are skipped when a store opens. A lost commit may have used some of them, and with a second
 /// use salvage could mistake one record for another.
@@ -229,6 +250,10 @@ pub(crate) const CURSOR_BYTES: usize = 64 << 10;
 /// Divisor of a segment: one whose live records take less is cleaned at any time.
 pub(crate) const SPARSE_SHARE: u64 = 8;
 
+/// Divisor of a segment: at the disk limit, one with so much garbage is compacted before anything is evicted. It is also
+/// the worst write amplification of a compaction.
+pub(crate) const GARBAGE_SHARE: u64 = 8;
+
 /// Bytes that cleaning moves in one commit.
 pub const CLEAN_BYTES: usize = 512 << 10;
 
@@ -248,7 +273,7 @@ pub(crate) const CLEAN_REST: Duration = Duration::from_secs(600);
 /// Time without a release after which a nearly empty segment is cleaned: its other records are there to stay.
 pub(crate) const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum number of cleaning steps after one group.
+/// Number of cleaning steps after a small group, while space is needed.
 pub const CLEAN_STEPS: usize = 4;
 
 /// Messages loaded in one transaction. A long read transaction makes the file grow permanently.
@@ -266,11 +291,11 @@ pub const GROUP_BYTES_WORTH: usize = 160 << 10;
 /// Maximum delay of a commit, even on a slow disk.
 pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
 
-/// Time that publishers wait for an eviction. Later messages are refused.
+/// Time that publishers wait for an eviction or a compaction that makes no progress. Later messages are refused.
 pub(crate) const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause before a request that did not free enough space is repeated.
-pub(crate) const ROOM_REST: Duration = Duration::from_secs(1);
+/// Pause after an eviction that found nothing to remove.
+pub(crate) const ROOM_REST: Duration = Duration::from_secs(10);
 
 /// Maximum number of bytes that are read of a log's label, so that a damaged file cannot use up the memory.
 pub(crate) const LABEL_BYTES_MAX: u64 = 2 << 20;

@@ -11,7 +11,7 @@ use crate::sim::{
     Error, Fault, SimDisk, What,
     drive::{Driver, open, small},
 };
-use primer_storage::{LoadedMessage, Options, QueueId, Want};
+use primer_storage::{EvictionRequest, EvictionTerms, Holder, LoadedMessage, Options, QueueId, Want};
 
 fn options() -> Options {
     Options { evicts: false, ..small() }
@@ -101,35 +101,122 @@ fn a_failed_commit_with_no_room_left_does_not_stop_it() {
     assert_eq!(found.differs(driver.model()), None);
 }
 
-/// Evicting the requested messages, the oldest ones, always frees enough space.
+fn terms(queue: u32) -> EvictionTerms {
+    let holders = vec![Holder { queue: QueueId(queue), account: 0 }];
+    EvictionTerms { holders, now_steady_ms: 1_000, hole_bytes_max: usize::MAX }
+}
+
+/// Answers a pending eviction request, like the owner of the store. Returns the number of removed messages.
+fn evict(driver: &mut Driver, queue: u32) -> u64 {
+    evict_with(driver, terms(queue))
+}
+
+fn evict_with(driver: &mut Driver, terms: EvictionTerms) -> u64 {
+    let QueueId(queue) = terms.holders[0].queue;
+    let Some(request) = driver.store.take_eviction_request() else { return 0 };
+    let EvictionRequest::Remove(victims) = request else {
+        driver.store.set_holders(terms);
+        return 0;
+    };
+    let removed = [victims.expired, victims.evicted].map(|mut all| all.remove(&QueueId(queue)).unwrap_or_default());
+    let positions: Vec<u64> = removed.iter().flat_map(|positions| positions.numbers()).collect();
+    positions.iter().for_each(|position| driver.gone(queue, *position));
+    assert!(driver.submit(), "{:?}", driver.store.stats());
+    driver.store.evicted();
+    positions.len() as u64
+}
+
 #[test]
 #[ignore = "slow"]
-fn evicting_makes_room_for_ever() {
-    let mut driver = Driver::new(&SimDisk::new(), &small());
+fn plain_backlog_is_evicted_without_compaction() {
+    let mut driver = Driver::without_threads(&SimDisk::new(), &small());
     let queue = driver.define();
-    let mut position_of = std::collections::BTreeMap::new();
+    let mut evicted = 0;
     for _ in 0..300 {
-        if driver.store.admits().is_ok() {
-            for _ in 0..40 {
-                driver.message(&[queue], 4_000);
-            }
-        }
-        let below = driver.store.room().below;
-        let held: Vec<u64> = driver.model().queues[&queue].messages.keys().copied().collect();
-        for position in held {
-            let written = driver.where_is[&(queue, position)].written();
-            if written.is_some_and(|(sequence, _)| sequence < below) {
-                driver.gone(queue, position);
-                position_of.insert(position, below);
-            }
-        }
+        (0..40).for_each(|_| drop(driver.message(&[queue], 4_000)));
         assert!(driver.submit(), "{:?}", driver.store.stats());
+        driver.pass_ms(10);
+        evicted += evict(&mut driver, queue);
     }
     let stats = driver.store.stats();
     assert!(stats.file_bytes <= small().budget_bytes, "{stats:?}");
-    assert!(stats.payload_bytes > small().budget_bytes && !position_of.is_empty(), "{stats:?}");
+    assert!(stats.payload_bytes > small().budget_bytes && evicted > 0, "{stats:?}");
+    assert_eq!(stats.cleaned_bytes, 0);
+    assert_eq!(driver.model().queues[&queue].messages.keys().next(), Some(&evicted), "the oldest were evicted");
     driver.store.close();
     let (_store, found) = open(&driver.disk, &small()).expect("it opens");
+    assert_eq!(found.differs(driver.model()), None);
+}
+
+/// Commits 160 KB, in which the user "sensor" has the first messages, and answers the store's requests.
+fn flood(driver: &mut Driver, terms: &EvictionTerms, of_sensor: usize) {
+    for index in 0..40 {
+        driver.user = if index < of_sensor { "sensor" } else { "flood" };
+        driver.message(&[terms.holders[0].queue.0], 4_000);
+    }
+    assert!(driver.submit(), "{:?}", driver.store.stats());
+    driver.pass_ms(10);
+    evict_with(driver, terms.clone());
+}
+
+/// Regression: if a queue's first position was written after later ones, the selection read one segment forever.
+#[test]
+#[ignore = "slow"]
+fn eviction_passes_position_that_was_written_late() {
+    let mut driver = Driver::without_threads(&SimDisk::new(), &small());
+    let queue = driver.define();
+    driver.next_position.insert(queue, 1);
+    (0..40).for_each(|_| flood(&mut driver, &terms(queue), 16));
+    let next = driver.next_position.insert(queue, 0).unwrap();
+    driver.message(&[queue], 4_000);
+    driver.next_position.insert(queue, next);
+    (0..300).for_each(|_| flood(&mut driver, &terms(queue), 0));
+    let old = driver.model().queues[&queue].messages.range(..next).map(|(position, _)| *position);
+    assert!(old.eq((1..next).filter(|position| (position - 1) % 40 < 16)), "only the sensor's old messages are left");
+}
+
+/// Each message that is spared among evicted ones takes memory.
+#[test]
+#[ignore = "slow"]
+fn small_user_is_spared_until_its_holes_take_too_much_memory() {
+    for (hole_bytes_max, is_spared) in [(usize::MAX, true), (1_000, false)] {
+        let mut driver = Driver::without_threads(&SimDisk::new(), &small());
+        let queue = driver.define();
+        (0..400).for_each(|_| flood(&mut driver, &EvictionTerms { hole_bytes_max, ..terms(queue) }, 1));
+        let messages = &driver.model().queues[&queue].messages;
+        assert_eq!((messages.contains_key(&0), messages.contains_key(&1)), (is_spared, false));
+    }
+}
+
+/// Regression: a store that may not evict kept expired messages, and rejected new ones.
+#[test]
+#[ignore = "slow"]
+fn expired_messages_are_removed_without_eviction() {
+    let mut driver = Driver::without_threads(&SimDisk::new(), &options());
+    let queue = driver.define();
+    driver.message(&[queue], 100);
+    driver.expires_steady_ms = Some(500);
+    (0..300).for_each(|_| flood(&mut driver, &terms(queue), 0));
+    assert!(driver.model().queues[&queue].messages.contains_key(&0));
+}
+
+/// Regression: segments that were more than half live were never compacted, so consumed traffic pushed a backlog out.
+#[test]
+#[ignore = "slow"]
+fn garbage_is_compacted_before_anything_is_evicted() {
+    let mut driver = Driver::without_threads(&SimDisk::new(), &small());
+    let [backlog, consumed] = [driver.define(), driver.define()];
+    // The backlog is three quarters of the 18.5 MB at which it would be evicted alone.
+    for _ in 0..139 {
+        (0..25).for_each(|_| drop(driver.message(&[backlog], 4_000)));
+        (0..15).for_each(|_| drop(driver.message(&[consumed], 4_000)));
+        assert!(driver.submit(), "{:?}", driver.store.stats());
+        acknowledge(&mut driver, consumed, |_| true);
+        driver.pass_ms(10);
+        assert_eq!(evict(&mut driver, backlog), 0, "{:?}", driver.store.stats());
+    }
+    assert!(driver.submit() && driver.store.stats().cleaned_bytes > 0);
+    let (_store, found) = open(&SimDisk::of(driver.disk.snapshot()), &small()).expect("it opens");
     assert_eq!(found.differs(driver.model()), None);
 }
 
@@ -153,39 +240,26 @@ fn shrunk(evicts: bool) -> (Driver, u32) {
     (driver, queue)
 }
 
-/// Evicts the requested messages, like the owner of the store.
-fn evict(driver: &mut Driver, queue: u32) {
-    let room = driver.store.room();
-    let held: Vec<u64> = driver.model().queues[&queue].messages.keys().copied().collect();
-    for position in held {
-        if driver.where_is[&(queue, position)].written().is_some_and(|(sequence, _)| sequence < room.below) {
-            driver.gone(queue, position);
-        }
-    }
-    assert!(driver.submit(), "{:?}", driver.store.stats());
-    driver.store.evicted(room.number, room.wanted());
-}
-
 /// Regression: a busy owner received a larger request every second, and would have evicted all of its messages.
 #[test]
 #[ignore = "slow"]
-fn an_owner_that_takes_its_time_is_asked_once() {
-    let mut driver = Driver::new(&SimDisk::new(), &small());
+fn slow_owner_gets_one_eviction_request() {
+    let mut driver = Driver::without_threads(&SimDisk::new(), &small());
     let queue = driver.define();
-    while driver.store.room().number == 0 {
+    while driver.store.take_eviction_request().is_none() {
         (0..40).for_each(|_| drop(driver.message(&[queue], 4_000)));
         assert!(driver.submit(), "{:?}", driver.store.stats());
     }
-    let asked = driver.store.room().number;
-    let end = Instant::now() + Duration::from_millis(2_500); // more than twice as long as publishers wait
-    while Instant::now() < end {
+    for _ in 0..100 {
         driver.put(queue, b"k", b"v");
         assert!(driver.submit());
-        std::thread::park_timeout(Duration::from_millis(20));
+        driver.pass_ms(200);
+        assert!(driver.store.take_eviction_request().is_none());
     }
-    assert_eq!(driver.store.room().number, asked);
-    evict(&mut driver, queue);
-    assert!(driver.model().queues[&queue].messages.len() > 1_000, "most of them stay");
+    driver.store.set_holders(terms(queue));
+    driver.pass_ms(10);
+    let evicted = evict(&mut driver, queue);
+    assert!(evicted > 0 && driver.model().queues[&queue].messages.len() as u64 > 3 * evicted, "{evicted} evicted");
 }
 
 /// Regression: with a budget below the size of the only file, all messages were refused forever, because the active
@@ -201,6 +275,7 @@ fn the_newest_of_a_larger_budget_stay() {
         assert!(Instant::now() < end, "{:?}", driver.store.stats());
         driver.store.admits().expect("messages are taken in meanwhile");
         driver.message(&[queue], 100);
+        assert!(driver.submit());
         evict(&mut driver, queue);
     }
     let (first, last) = {
@@ -235,11 +310,11 @@ fn a_smaller_budget_evicts_nothing_that_fits_into_it() {
     driver.store = open(&driver.disk, &small()).expect("it opens").0;
     let end = Instant::now() + Duration::from_secs(60);
     while driver.disk.snapshot().segments().contains(&large_file) {
-        assert_eq!(driver.store.room().number, 0, "the store asks for an eviction");
+        assert!(driver.store.take_eviction_request().is_none());
         assert!(Instant::now() < end, "{:?}", driver.store.stats());
         std::thread::park_timeout(Duration::from_millis(20));
     }
-    assert_eq!(driver.store.room().number, 0, "the store has asked for an eviction");
+    assert!(driver.store.take_eviction_request().is_none());
     driver.store.close();
     let (_store, found) = open(&driver.disk, &small()).expect("it opens");
     assert_eq!(found.differs(driver.model()), None);

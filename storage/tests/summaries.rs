@@ -7,7 +7,7 @@ use crate::sim::{
     drive::{Driver, Found, Profile, check_crash, meta, open, open_by_summaries, small},
     seed,
 };
-use primer_storage::{Opened, Options, Step, Store};
+use primer_storage::{MessageMeta, Opened, Options, Run, ScanItem, Step, Store, Want};
 
 const MESSAGES: u64 = 3_000;
 const FIRST_SUMMARY: &str = "0000000001.summary";
@@ -50,6 +50,48 @@ fn a_start_reads_only_the_newest_segment() {
     assert_eq!((found.report.messages, thorough.report.messages), (MESSAGES, MESSAGES));
 }
 
+/// Regression: with thousands of queues, no segment got a summary, and each load read all rows between its messages.
+#[test]
+#[ignore = "slow"]
+fn sparse_queues_are_summarized_and_loaded_by_index() {
+    const QUEUES: usize = 1_000;
+    const ROUNDS: u64 = 150;
+    let mut driver = Driver::without_threads(&SimDisk::new(), &small());
+    let queues: Vec<u32> = (0..QUEUES).map(|_| driver.define()).collect();
+    for _ in 0..ROUNDS {
+        queues.iter().for_each(|queue| drop(driver.message(&[*queue], 86)));
+        assert!(driver.submit());
+        driver.models.clear();
+    }
+    driver.pass_ms(2_000);
+    let mut wants = Vec::new();
+    let mut visit = |_: &_, item: ScanItem<'_>| {
+        let ScanItem::Run(run) = item else { return };
+        let Run { queue, slack, .. } = *run;
+        let want = |position| Want { sequence: run.sequence_at(position), slack, queue, position };
+        wants.extend(run.positions.iter().map(want).filter(|_| queue.0 == queues[7]));
+    };
+    let disk = Arc::new(SimDisk::of(driver.disk.snapshot()));
+    let opened = Store::open_without_threads(
+        disk,
+        small(),
+        Instant::now(),
+        Some(|_, _| Some(MessageMeta::default())),
+        &mut visit,
+    );
+    let Opened { store, mut loader, .. } = opened.expect("it opens");
+    assert!(wants.len() as u64 > ROUNDS / 2, "{} messages are in runs", wants.len());
+    let mut bytes_to_load = || {
+        let before = store.stats().read_bytes;
+        store.load(wants.clone(), |loaded| assert!(loaded.iter().all(|result| result.message.is_some())));
+        assert_eq!(loader.step(Instant::now(), Waker::noop()), Step::Again);
+        store.stats().read_bytes - before
+    };
+    bytes_to_load(); // the first read verifies each file
+    let bytes_each = bytes_to_load() / wants.len() as u64;
+    assert!(bytes_each < 10_000, "{bytes_each} bytes read for each message");
+}
+
 #[test]
 fn what_has_gone_since_stays_gone_and_a_leased_message_comes_whole() {
     let (mut driver, [first, second]) = backlog();
@@ -69,11 +111,13 @@ fn a_summary_that_is_damaged_or_missing_or_of_another_segment_costs_nothing() {
     let sound = driver.disk.snapshot().file(FIRST_SUMMARY).bytes();
     let other = driver.disk.snapshot().file("0000000002.summary").bytes();
     let mut flipped = sound.clone();
-    flipped[sound.len() / 2] ^= 1;
-    for bytes in [&flipped, &sound[..sound.len() - 1], &other, &[]] {
+    flipped[50] ^= 1;
+    for bytes in [&flipped, &sound[..50], &other, &[]] {
         driver.disk.edit(|folder| folder.put(FIRST_SUMMARY, bytes));
         assert!(start(&driver).in_runs < in_runs);
     }
+    driver.disk.edit(|folder| folder.put(FIRST_SUMMARY, &sound[..sound.len() - 1]));
+    assert_eq!(start(&driver).in_runs, in_runs, "startup does not need the index");
     driver.disk.edit(|folder| folder.lose(FIRST_SUMMARY));
     assert!(start(&driver).in_runs < in_runs);
 }

@@ -3,9 +3,11 @@
 
 Each backlog is filled with readings of 86 bytes of JSON while nobody takes them. The broker is then killed, started with
 a cold page cache, and drained. The order of all messages is checked. Primer has a memory limit of 64M, and otherwise its
-defaults; only the own limits of sessions and dead letters are lifted. In a pair, the second node loses its disk, is
-refilled, and is drained. Memory is the peak of anonymous resident memory. Prints a line of JSON for each backlog.
-Needs Linux.
+defaults. In a pair, the second node loses its disk, is refilled, and is drained. Memory is the peak of anonymous resident
+memory. Prints a line of JSON for each backlog. Needs Linux.
+
+The mixed kinds have four users, spread over the nodes, whose messages differ in size, priority, key and expiry. They
+check that each message arrives, and their drain rate is that of this script.
 """
 import json, os, random, shutil, socket, subprocess, sys, tempfile, threading, time
 
@@ -15,6 +17,7 @@ PORT, CLUSTER_PORT, REMOTE_PORT = 24100, 24200, 24300
 BATCH, DIGITS, PAYLOAD_BYTES, TOPIC = 2_000, 8, 86, b"van/17/engine"
 NUMBER_AT = len('{"seq":1')
 PATIENCE_S = 600
+USERS, BURST, PADDINGS, DAY_S = 4, 10, (0, 0, 0, 10, 40), 86_400
 
 
 def reading():
@@ -61,7 +64,8 @@ def text(value):
 
 
 def packet(first_byte, body):
-    return bytes([first_byte, len(body)]) + body
+    length = [len(body)] if len(body) < 128 else [len(body) % 128 + 128, len(body) // 128]
+    return bytes([first_byte, *length]) + body
 
 
 def dial(port):
@@ -78,12 +82,20 @@ def mqtt(at, client=b""):
     return link
 
 
+def mqtt5(at, user):
+    link = dial(PORT + at)
+    link.sendall(packet(0x10, text(b"MQTT") + bytes([5, 0x82, 0, 0, 0]) + text(b"") + text(user)))
+    assert receive(link, receive(link, 2)[1])[1] == 0
+    return link
+
+
 def subscribe(link, topic_filter):
     """Returns the publishes that have come before the SUBACK."""
     link.sendall(packet(0x82, b"\0\1" + text(topic_filter) + b"\1"))
     early = bytearray()
     while (head := receive(link, 2))[0] != 0x90:
-        early += head + receive(link, head[1])
+        head += receive(link, head[1] // 128)
+        early += head + receive(link, head[1] % 128 + 128 * sum(head[2:]))
     assert receive(link, 3)[2] == 1
     return early
 
@@ -103,6 +115,26 @@ def drain_mqtt(link, count, early=None):
         acks[2::4], acks[3::4] = frames[payload_at - 2 :: size], frames[payload_at - 1 :: size]
         link.sendall(acks)
         taken += whole
+
+
+def drain_unordered(link, count, data):
+    """Acknowledges publishes of any size, until each of `count` sequence numbers has come."""
+    seen, missing = bytearray(count), count
+    while missing > 0:
+        at, acks = 0, bytearray()
+        while at + 3 <= len(data):
+            body = at + 2 + data[at + 1] // 128
+            end = body + (data[at + 1] if body == at + 2 else data[at + 1] - 128 + 128 * data[at + 2])
+            if end > len(data):
+                break
+            payload = body + 4 + data[body + 1]
+            number = int(data[payload + NUMBER_AT : payload + NUMBER_AT + DIGITS])
+            missing, seen[number] = missing - 1 + seen[number], 1
+            acks += b"\x40\2" + data[payload - 2 : payload]
+            at = end
+        link.sendall(acks)
+        if missing > 0:
+            data = data[at:] + (link.recv(1 << 20) or sys.exit(f"the connection has ended, and {missing} messages are missing"))
 
 
 class Process:
@@ -150,14 +182,25 @@ class Queue:
     def greet(self):
         return mqtt(0)
 
+    def publisher(self, user):
+        return self.greet()
+
     def create(self):
         self.ask(f"queue create q --bind {TOPIC.decode()}")
 
     def frame(self, number):
         return packet(0x32, text(TOPIC) + (number + 1).to_bytes(2, "big") + reading())
 
-    def await_acks(self, link):
-        receive(link, 4 * BATCH)
+    def await_acks(self, link, count):
+        assert receive(link, 4 * count)[1::4] == b"\2" * count, "a message was refused"
+
+    def fill(self, count):
+        batches = [bytearray().join(self.frame(number) for number in range(BATCH)) for _ in range(10)]
+        size = len(batches[0]) // BATCH
+        with self.publisher(0) as link:
+            for first in range(0, count, BATCH):
+                link.sendall(numbered(batches[first // BATCH % 10], size, size - PAYLOAD_BYTES, first))
+                self.await_acks(link, BATCH)
 
     def drain(self, count):
         link = mqtt(self.nodes - 1)
@@ -173,8 +216,6 @@ class Pair(Queue):
 
 
 class Session(Queue):
-    config = '[sessions]\nmax_queued_messages = 100_000_000\nmax_queued_bytes = "100G"\n'
-
     def create(self):
         with mqtt(0, b"office") as link:
             subscribe(link, TOPIC)
@@ -197,7 +238,6 @@ class SessionPair(Session):
 class DeadLetters(Queue):
     def create(self):
         self.ask(f"queue create q --bind {TOPIC.decode()} --max-messages 1 --overflow dead_letter")
-        self.ask("queue create q --dead --max-messages 100000000 --max-bytes 100G")
 
     def drain(self, count):
         link = mqtt(0)
@@ -239,9 +279,9 @@ class JetStream(Queue):
     def command(self, at):
         return [NATS, "-a", "127.0.0.1", "-p", str(PORT), "-js", "-sd", f"{self.folder}/{at}"]
 
-    def greet(self):
+    def greet(self, inbox=b"reply"):
         link = dial(PORT)
-        link.sendall(b'CONNECT {"verbose":false}\r\nSUB reply 1\r\nPING\r\n')
+        link.sendall(b'CONNECT {"verbose":false}\r\nSUB %s 1\r\nPING\r\n' % inbox)
         self.await_marks(link, b"PONG", 1)
         return link
 
@@ -251,12 +291,18 @@ class JetStream(Queue):
             link.sendall(b"PUB $JS.API.STREAM.CREATE.q reply %d\r\n%s\r\n" % (len(stream), stream))
             self.await_marks(link, b'"created"', 1)
 
-    def frame(self, number):
-        return b"\r\nPUB %s reply %d\r\n%s" % (TOPIC.replace(b"/", b"."), PAYLOAD_BYTES, reading())
+    def publisher(self, user):
+        link = self.greet(b"reply%d" % user)
+        link.sendall(b"PONG")
+        return link
 
-    def await_acks(self, link):
+    def frame(self, number, user=0, padding=0):
+        payload = reading() + b" " * padding
+        return b"\r\nPUB %s reply%d %d\r\n%s" % (TOPIC.replace(b"/", b"."), user, len(payload), payload)
+
+    def await_acks(self, link, count):
         link.sendall(b"\r\nPONG")  # ends the last payload; each frame begins with the end of a line
-        self.await_marks(link, b'"seq"', BATCH)
+        self.await_marks(link, b'"seq"', count)
 
     def await_marks(self, link, mark, count):
         rest = b""
@@ -267,15 +313,44 @@ class JetStream(Queue):
     drain = None  # only what a backlog costs is compared
 
 
-def fill(kind, count):
-    batches = [bytearray().join(kind.frame(number) for number in range(BATCH)) for _ in range(10)]
-    size = len(batches[0]) // BATCH
-    with kind.greet() as link:
-        if isinstance(kind, JetStream):
-            link.sendall(b"PONG")
+class InTurns:
+    """Fills a backlog from several users, who take turns after a few messages."""
+
+    def fill(self, count):
+        frames = [self.frame(number % BATCH, number // BURST % USERS, random.choice(PADDINGS)) for number in range(10 * BATCH)]
+        parts = [frame.split(b"0" * DIGITS, 1) for frame in frames]
+        links = [self.publisher(user) for user in range(USERS)]
         for first in range(0, count, BATCH):
-            link.sendall(numbered(batches[first // BATCH % 10], size, size - PAYLOAD_BYTES, first))
-            kind.await_acks(link)
+            for burst in range(first, first + BATCH, BURST):
+                numbers = range(burst, burst + BURST)
+                data = b"".join((b"%0*d" % (DIGITS, number)).join(parts[number % len(parts)]) for number in numbers)
+                links[burst // BURST % USERS].sendall(data)
+            for link in links:
+                self.await_acks(link, BATCH // USERS)
+
+
+class Mixed(InTurns, Queue):
+    def publisher(self, user):
+        return mqtt5(user % self.nodes, b"user%d" % user)
+
+    def frame(self, number, user, padding):
+        expiry = random.choice([b"", b"\2" + (30 * DAY_S).to_bytes(4, "big"), b"\2" + (60 * DAY_S).to_bytes(4, "big")])
+        priority = b"\x26" + text(b"primer-priority") + text(b"7") if random.randrange(10) == 0 else b""
+        properties = expiry + priority + b"\x26" + text(b"primer-key") + text(b"%d" % random.randrange(500))
+        head = text(TOPIC) + (number + 1).to_bytes(2, "big") + bytes([len(properties)]) + properties
+        return packet(0x32, head + reading() + b" " * padding)
+
+    def drain(self, count):
+        link = mqtt(self.nodes - 1)
+        drain_unordered(link, count, subscribe(link, b"$queue/q"))
+
+
+class MixedPair(Mixed, Pair):
+    pass
+
+
+class MixedJetStream(InTurns, JetStream):
+    """Has the same users and sizes. A stream has no priorities, and its expiry is the same for all messages."""
 
 
 def files(folder):
@@ -301,7 +376,7 @@ def measure(kind, count):
     try:
         insist(kind.greet).close()
         insist(kind.create)
-        filling_s = timed(lambda: fill(kind, count))
+        filling_s = timed(lambda: kind.fill(count))
         for process in running:
             process.kill()
         disk_bytes = sum(os.stat(path).st_blocks * 512 for path in files(f"{kind.folder}/0"))
@@ -327,7 +402,8 @@ def measure(kind, count):
             process.kill()
 
 
-KINDS = {kind.__name__.lower(): kind for kind in (Queue, Outbox, Session, DeadLetters, Pair, SessionPair, BackupAndPurge, JetStream)}
+UNIFORM = Queue, Outbox, Session, DeadLetters, Pair, SessionPair, BackupAndPurge, JetStream
+KINDS = {kind.__name__.lower(): kind for kind in (*UNIFORM, Mixed, MixedPair, MixedJetStream)}
 for millions in MILLIONS:
     for name in (sys.argv[4:5] or [",".join(KINDS)])[0].split(","):
         with tempfile.TemporaryDirectory() as folder:

@@ -60,6 +60,8 @@ pub(crate) struct Batcher<'b> {
     sends_singly: bool,
     /// True once the remote has failed because of a message. The search for the next such message then begins at once.
     has_found_culprit: bool,
+    /// True if the last batch had a message that is on the disk.
+    was_stored: bool,
 }
 
 /// Returns the maximum number of messages in a batch.
@@ -111,6 +113,7 @@ impl<'b> Batcher<'b> {
             begun: Instant::now(),
             sends_singly: false,
             has_found_culprit: false,
+            was_stored: true,
         }
     }
 
@@ -217,9 +220,14 @@ impl<'b> Batcher<'b> {
             };
             self.batches.extend(batch.filter(|batch| !batch.is_empty()));
         }
-        // A crash must neither repeat the last batch as well, nor forget a message that the remote has.
-        // A failed disk has its own alarm, and is no reason to hold messages back.
-        let _ = self.bridge.broker.node().sync().await;
+        // A crash must neither repeat the last batch as well, nor forget a message that the remote has. Neither applies
+        // to QoS 0 messages that are only in memory.
+        let is_stored = self.batches.front().is_some_and(|batch| !batch.iter().all(|attempt| attempt.is_unpromised()));
+        if is_stored || self.was_stored {
+            // A disk failure raises its own alarm, and must not hold messages back.
+            let _ = self.bridge.broker.node().sync().await;
+        }
+        self.was_stored = is_stored;
         let Some((sink, batch)) = self.sink.take().zip(self.batches.front()) else { return };
         let write = sink.write(self.target(), batch);
         let definition = &self.plan.definition;

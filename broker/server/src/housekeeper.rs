@@ -50,7 +50,6 @@ async fn run(hub: Arc<Hub>) {
     let mut sys = Sys::new(&hub.plane);
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     let mut next_relief = Instant::now();
-    let mut answered = 0;
     let mut counted_ms = 0;
     let mut alarm = None;
     let mut ban_changes = 0;
@@ -77,7 +76,9 @@ async fn run(hub: Arc<Hub>) {
         run_timers(&hub, &mut batch);
         wake_silent(&hub, batch.now_ms);
         expire_retained(&hub.plane, &hub.replication, &mut batch);
-        make_room(&hub, &mut answered).await;
+        if let Some(request) = hub.plane.storage().and_then(|storage| storage.store().take_eviction_request()) {
+            eviction::answer(&hub, request).await;
+        }
         handle_damage(&hub).await;
         tell_alarm(&hub, &mut alarm);
         let now = Instant::now();
@@ -135,17 +136,6 @@ fn tell_alarm(hub: &Hub, known: &mut Option<String>) {
             None => tracing::info!("The store: nothing is wrong any more"),
         }
         *known = alarm;
-    }
-}
-
-/// Answers the store's request for room: the tenants with the most data in the store give up messages.
-async fn make_room(hub: &Hub, answered: &mut u64) {
-    let Some(storage) = hub.plane.storage() else { return };
-    let room = storage.store().room();
-    if room.number > *answered {
-        *answered = room.number;
-        let freed = eviction::make_room(hub, &room).await;
-        storage.store().evicted(room.number, freed);
     }
 }
 

@@ -262,9 +262,6 @@ pub(crate) const REPLICA_BYTES: usize = 1024;
 /// Maximum bytes of the messages in a bundle of copies. A larger one would save no work, and delay the first answer.
 pub(crate) const BUNDLE_BYTES_MAX: usize = 16 << 10;
 
-/// Bytes charged for each run of consecutive message IDs of a replica.
-pub(crate) const MESSAGE_ID_BYTES: usize = 48;
-
 /// Interval at which busy replicas send reports. Acknowledgements of this long can be lost with a node, so that the
 /// client gets the messages again.
 pub(crate) const REPLICA_TICK: Duration = Duration::from_millis(10);

@@ -9,25 +9,24 @@ use std::{
 use primer::{
     drops::Reason,
     internal::{
-        cluster::{
-            RunMap,
-            session::{
-                MessageId, MessageIdSet,
-                in_flight::ExchangeReplica,
-                in_sending_order,
-                wire::{Exchanges, Message as _, Runs},
-            },
+        cluster::session::{
+            MessageId, MessageIdSet,
+            in_flight::ExchangeReplica,
+            in_sending_order,
+            wire::{Exchanges, Message as _, Runs},
         },
         frontend::{Clock, FoundQueues, NodeStorage, RetainedMessage},
         storage::{
-            self, Change, Draft, Location, MessageMeta, QueueId, QueueState, RETAINED, Run, ScanItem, StoreState,
-            Stored,
+            self, Change, Draft, Location, MessageMeta, QueueId, QueueState, RETAINED, Run, RunMap, ScanItem,
+            StoreState, Stored,
         },
     },
 };
 use primer_core::{
     backlog::{Position, Stub, Stubs},
     message::Message,
+    publishers::Publishers,
+    shares::TenantId,
     time::SteadyTime,
 };
 use primer_mqtt::{codec::packet::QoS, session::SESSION_NEVER_EXPIRES};
@@ -60,6 +59,7 @@ struct Own {
 #[derive(Default)]
 struct FoundMessages {
     waiting: Stubs,
+    publishers: Publishers,
     /// Messages that were in flight, by position.
     leased: BTreeMap<u64, (Stub, QoS)>,
     /// Identifiers of replicated messages, by position.
@@ -74,13 +74,13 @@ impl FoundMessages {
 
     /// Adds messages whose positions are free. `leased` has the QoS of a single message that was in flight.
     fn add(&mut self, clock: &Clock, run: &Run, leased: Option<QoS>) {
-        if let Some((writer, number)) = run.meta.message_id {
-            self.message_ids.insert_run(run.position, MessageId { writer, number }, run.count.into());
-        }
         let span = storage::span(clock, run, delivery::cost(0, &Ids::None));
         match leased {
-            Some(qos) => drop(self.leased.insert(run.position, (span.all, qos))),
-            None => self.waiting.insert(span),
+            Some(qos) => drop(self.leased.insert(span.positions.first(), (span.stub(span.positions.first()), qos))),
+            None => {
+                self.publishers.add(TenantId::from_bits(run.tenant), None, &span.positions, span.cost.into());
+                self.waiting.insert(span);
+            }
         }
     }
 
@@ -109,6 +109,9 @@ impl Found {
     pub(crate) fn take(&mut self, clock: &Clock, state: &StoreState, scan_item: &ScanItem<'_>) {
         match scan_item {
             ScanItem::Run(run) => self.sessions.entry(run.queue).or_default().add(clock, run, None),
+            ScanItem::MessageIds(queue, lane) => {
+                self.sessions.entry(*queue).or_default().message_ids.insert_lane(0, &storage::message_ids(lane));
+            }
             ScanItem::Message(stored) => self.take_whole(clock, state, stored),
         }
     }
@@ -137,6 +140,11 @@ impl Found {
         let is_leased = queue.leases.get(&position).is_some_and(|tag| *tag != 0);
         let leased = stored.note.first().and_then(|flags| schema::qos_of(*flags)).filter(|_| is_leased);
         found.add(clock, &Run::of(stored, meta_of(stored)), leased);
+        if let Some(message_id) =
+            schema::message_id_of(stored.note).filter(|_| found.message_ids.get(position).is_none())
+        {
+            found.message_ids.insert(position, message_id);
+        }
     }
 
     /// Moves the collected data into the hub. Returns the wills of the connections that have ended with the last
@@ -198,6 +206,9 @@ impl Found {
     }
 
     fn restore_retained(&mut self, plane: &Plane, storage: &NodeStorage, draft: &mut Draft) {
+        plane
+            .drops
+            .add(Reason::Damaged, storage.lost_before_start(storage.retained.id).map_or(0, storage::RangeSet::len));
         // The last message of a topic counts, in case an earlier message is still there.
         self.retained.sort_unstable_by_key(|own| own.position);
         for own in self.retained.drain(..) {
@@ -273,6 +284,7 @@ impl Found {
         state.will.set(stored_will(known).map(Box::new));
         let lost_leases: Vec<u64> = known.leases.keys().copied().filter(|position| !messages.has(*position)).collect();
         Self::restore_messages(state, known, &mut messages);
+        state.count_drops(hub, Reason::Damaged, storage.lost_before_start(queue).map_or(0, storage::RangeSet::len));
         restore_exchanges(state, known);
         // Messages that were never written, or that are gone, are not in flight any more.
         let floor = if state.active.queue.is_empty() {
@@ -348,14 +360,19 @@ impl Found {
                 state.active.machine.restore_in_flight(packet_id, *qos, Position(position));
             }
         }
-        state.active.queue.restore(std::mem::take(&mut messages.waiting));
+        let queue = &mut state.active.queue;
+        queue.restore(std::mem::take(&mut messages.waiting), std::mem::take(&mut messages.publishers));
+        if !queue.bounds().trims() {
+            queue.forget_publishers();
+        }
     }
 }
 
 /// Returns the metadata of a message of a session.
 fn meta_of(stored: &Stored<'_>) -> MessageMeta {
     let message_id = schema::message_id_of(stored.note).map(|id| (id.writer, id.number));
-    MessageMeta { message_id, expires_steady_ms: stored.expires_steady_ms, ..MessageMeta::default() }
+    let tenant = TenantId::of_user(str::from_utf8(stored.user).ok().filter(|user| !user.is_empty())).to_bits();
+    MessageMeta { tenant, message_id, expires_steady_ms: stored.expires_steady_ms, ..MessageMeta::default() }
 }
 
 /// Brings the expiry of restored messages and sessions nearer, because the broker was off for longer than its wall

@@ -195,7 +195,7 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
             written.key("mqtt.receive_maximum", value, line, report);
         }
         "max_queued_messages" | "max_queued_bytes" if is_zero => {
-            line.note(Other, report, "unlimited queues are not supported: the default applies, and node.memory_limit");
+            line.note(Other, report, "queues are unlimited by default, up to storage.disk_limit and node.memory_limit");
         }
         "max_queued_messages" => {
             line.note(

@@ -246,11 +246,15 @@ pub(crate) struct Mqtt {
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Sessions {
     /// Maximum number of queued messages per session.
-    #[config(default = 1_000_000)]
-    pub(crate) max_queued_messages: Count<1>,
-    /// Maximum size of the queue of a session. On a 32-bit processor, it is capped at 2G.
-    #[config(default = "256M")]
-    pub(crate) max_queued_bytes: Size<ROOM_BYTES_MIN>,
+    ///
+    /// - Not set: only the disk limit applies, or the memory limit without a data directory
+    /// - Example: `100000`
+    pub(crate) max_queued_messages: Option<Count<1>>,
+    /// Maximum size of the queue of a session.
+    ///
+    /// - Not set: no limit, but 2G on a 32-bit processor
+    /// - Example: `"256M"`
+    pub(crate) max_queued_bytes: Option<Size<ROOM_BYTES_MIN>>,
     /// Policy for full session queues: drop the oldest message, move new messages to the queue `$dead/sessions`, or
     /// reject them (0x97 for MQTT 5.0 publishers; older publishers are disconnected).
     #[config(default = "drop_oldest")]

@@ -372,8 +372,8 @@ fn broker(Loaded { tables, listeners, effective }: Loaded<'_>, machine: &dyn Mac
     let usual_memory = || MEMORY_BYTES_DEFAULT_MAX.min(machine.memory_bytes() / 2);
     let memory_bytes = optional(&node.memory_limit).unwrap_or_else(usual_memory);
     options.node.memory_bytes_max = to_usize(memory_bytes).min(COUNTED_BYTES_MAX);
-    options.queue.messages_max = to_usize(*sessions.max_queued_messages);
-    options.queue.bytes_max = to_usize(*sessions.max_queued_bytes).min(COUNTED_BYTES_MAX);
+    options.queue.messages_max = optional(&sessions.max_queued_messages).map_or(usize::MAX, to_usize);
+    options.queue.bytes_max = optional(&sessions.max_queued_bytes).map_or(usize::MAX, to_usize).min(COUNTED_BYTES_MAX);
     options.queue.overflow = match sessions.overflow {
         Overflow::DropOldest => OverflowPolicy::DropOldest,
         Overflow::DeadLetter | Overflow::Reject => OverflowPolicy::Reject,

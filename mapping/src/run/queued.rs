@@ -22,7 +22,7 @@ pub(crate) const BATCH_MAX: usize = 512;
 pub(crate) const SLICE: Duration = Duration::from_millis(50);
 
 /// Size of the outputs in bytes at which the results are committed. Until then, outputs are in memory twice.
-const MADE_BYTES: usize = 16 << 20;
+const MADE_BYTES: usize = 512 << 10;
 
 /// Delay before a message is processed again after a queue refused its outputs, or a whole batch after the disk
 /// refused the commit.
@@ -41,6 +41,7 @@ pub(crate) async fn run(
     // Messages taken but not yet processed, in order. They are not returned to the queue, because a rule with
     // `at_most_once` would lose them.
     let mut backlog: Vec<Delivery> = Vec::new();
+    let mut calls_max = usize::MAX;
     let mut watch = Watch::new();
     // Opening the table shares it with the other nodes.
     let _ = shared.node.shared_table(instance.table.name());
@@ -65,7 +66,7 @@ pub(crate) async fn run(
         }
         instance.refresh(&shared.node);
         let before = backlog.len();
-        let pause = step(&shared, &instance, &mut backlog).await;
+        let pause = step(&shared, &instance, &mut backlog, &mut calls_max).await;
         watch.heard(&instance, before - backlog.len().min(before));
         let is_stopped = *stop.borrow() || shared.node.backend().is_stopping();
         if is_stopped && (!instance.has_each_once() || backlog.len() == before) {
@@ -95,24 +96,27 @@ struct Worked {
 
 /// Processes the backlog for one time slice and commits the results. Messages left over stay in the backlog. Returns
 /// the pause before the next step.
-async fn step(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, backlog: &mut Vec<Delivery>) -> Option<Duration> {
+///
+/// `calls_max` limits the messages in one commit. It is halved after a failure, because the commit may have been too
+/// large for the store, and doubled after a success.
+async fn step(
+    shared: &Arc<Shared>,
+    instance: &Arc<RuleInstance>,
+    backlog: &mut Vec<Delivery>,
+    calls_max: &mut usize,
+) -> Option<Duration> {
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(instance);
-    let batch = std::mem::take(backlog);
+    let batch: Vec<Delivery> = backlog.drain(..backlog.len().min(*calls_max)).collect();
     let worked = primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
     let Ok(Worked { rule, done, left, took }) = worked else {
         tracing::error!(rule = &*instance.id, "a batch ended in a panic: its messages come again");
         return Some(AGAIN);
     };
-    *backlog = left;
+    backlog.splice(..0, left);
+    let calls = done.len();
     let mut pause = instance.breaker.after(took);
-    // State that survives a crash must not lose the outputs that belong to it.
-    let is_unpromised =
-        |(delivery, called): &(Delivery, CallResult)| delivery.is_unpromised() && called.changes.is_empty();
-    let mut transaction = shared.node.transaction();
-    if done.iter().all(is_unpromised) {
-        transaction.give_up_atomicity();
-    }
+    let mut transaction = begin_transaction(shared, &done);
     let mut changes: Vec<StateChange> = Vec::new();
     let mut retries = Vec::new();
     let mut outputs = 0;
@@ -147,8 +151,12 @@ async fn step(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, backlog: &mut 
         }
     }
     match transaction.commit_lazily().await {
-        Ok(()) => Stats::add(&instance.stats.outputs, outputs as u64),
+        Ok(()) => {
+            Stats::add(&instance.stats.outputs, outputs as u64);
+            *calls_max = calls_max.saturating_mul(2);
+        }
         Err(failed) => {
+            *calls_max = (calls / 2).max(1);
             Stats::add(&instance.stats.commits_failed, 1);
             instance.state.lock().revert(&changes);
             tracing::warn!(
@@ -167,6 +175,16 @@ async fn step(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, backlog: &mut 
         let _ = delivery.nack(delay);
     }
     pause
+}
+
+/// Begins the transaction for the results of a batch. It is atomic unless the whole batch may be lost in a crash.
+fn begin_transaction(shared: &Shared, done: &[(Delivery, CallResult)]) -> Transaction {
+    let mut transaction = shared.node.transaction();
+    // State that survives a crash must not lose the outputs that belong to it.
+    if done.iter().all(|(delivery, called)| delivery.is_unpromised() && called.changes.is_empty()) {
+        transaction.give_up_atomicity();
+    }
+    transaction
 }
 
 /// Returns the rest of a batch to the queue in the original order. The delivery does not count as an attempt.

@@ -168,7 +168,7 @@ pub(super) fn write<C: Contents>(
     });
     collector.end(&mut |message| writer.message(message));
     visited.map_err(DumpError::Store)?;
-    left_out += collector.left_out + store.report().damaged;
+    left_out += collector.left_out + store.report().messages_lost();
     left_out += keyed::visit(&collector.rows, store.state(), &mut |row| writer.row(row));
     let logs = collector.of_logs.into_logs(store.state(), &store.disk());
     let of_logs = logs.and_then(|logs| writer.logs(logs, C::IS_RUNNING, number.is_some()));

@@ -17,7 +17,7 @@ use primer::{
         frontend::{KeyedRow, keyed_name, name},
         log::offline::LogImport,
         storage::{
-            Change, CommitId, Destinations, Draft, Intervals, Location, QueueId, RETAINED, Store, Ticket, queues,
+            Change, CommitId, Destinations, Draft, Location, QueueId, RETAINED, RangeSet, Store, Ticket, queues,
             table_name,
         },
     },
@@ -340,7 +340,7 @@ impl Importer {
         let Some(there) = there else {
             let (id, groups) = self.write_queue(queue)?;
             let next = queue.next;
-            let used = Intervals::default();
+            let used = RangeSet::default();
             let wants = wants(queue, &groups);
             let target = QueueTarget { queue: id, offset: 0, next, used, wants, wants_later: Vec::new() };
             self.queues.insert((*queue.name).into(), target);
@@ -349,7 +349,7 @@ impl Importer {
         let (united, offset) = unite(there, queue);
         let (id, groups) = self.write_queue(&united)?;
         let next = united.next;
-        let used = Intervals::default();
+        let used = RangeSet::default();
         let wants_later = wants(there, &groups);
         let wants = wants(queue, &groups);
         self.queues.insert(united.name.into(), QueueTarget { queue: id, offset, next, used, wants, wants_later });
@@ -461,7 +461,7 @@ struct QueueTarget {
     /// Next free position. All lower positions are used up.
     next: u64,
     /// Positions of messages.
-    used: Intervals,
+    used: RangeSet,
     /// Positions that groups still have to receive, for the messages of the current store. `wants_later` is for those
     /// after [`QueueTarget::begin_another`].
     wants: Vec<Wants>,
@@ -471,7 +471,7 @@ struct QueueTarget {
 struct Wants {
     group: QueueId,
     from: u64,
-    done: Intervals,
+    done: RangeSet,
 }
 
 impl QueueTarget {
@@ -642,7 +642,7 @@ fn wants(queue: &Queue, groups: &BTreeMap<String, QueueId>) -> Vec<Wants> {
     let known = queue.groups.iter().filter_map(|group| Some((groups.get(&group.name).copied()?, group)));
     known
         .map(|(id, group)| {
-            let mut done = Intervals::default();
+            let mut done = RangeSet::default();
             group.done.iter().for_each(|(first, last)| done.insert(*first, *last));
             Wants { group: id, from: group.from, done }
         })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use primer::internal::storage::{
-    Intervals, QueueId, QueueState, StoreState, Stored,
+    QueueId, QueueState, RangeSet, StoreState, Stored,
     queues::{self, GroupRecord, IdRecord},
 };
 
@@ -77,12 +77,12 @@ fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)], dead
 }
 
 /// Returns the positions from `from` on that the group has settled and the queue still holds.
-fn done(group: &QueueState, from: u64, gone: &Intervals) -> Vec<(u64, u64)> {
+fn done(group: &QueueState, from: u64, gone: &RangeSet) -> Vec<(u64, u64)> {
     let below = group.floor().checked_sub(1).map(|last| (0, last));
     let mut done = Vec::new();
     for (first, last) in below.into_iter().chain(group.gone().iter()) {
         let mut first = first.max(from);
-        for (gone_first, gone_last) in gone.overlapping(first, last) {
+        for (gone_first, gone_last) in gone.within(first, last) {
             if first < gone_first {
                 done.push((first, gone_first - 1));
             }

@@ -265,7 +265,7 @@ impl Survey {
         self.was_closed = !report.was_unclean;
         self.messages = report.messages.saturating_sub(row_records);
         self.files_damaged = report.files_damaged();
-        self.records_damaged += report.damaged;
+        self.records_damaged += report.messages_lost();
         for FileStats { name, bytes, live_bytes, live_records, .. } in reading.files() {
             self.file_bytes += bytes;
             self.live_bytes += live_bytes;

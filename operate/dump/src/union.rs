@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use primer::internal::storage::Intervals;
+use primer::internal::storage::RangeSet;
 
 use super::{
     DumpError,
@@ -52,7 +52,7 @@ struct Replica {
     /// Position behind all that the part uses.
     next: u64,
     /// Numbers of the messages that were taken, by writer.
-    taken: HashMap<u64, Intervals>,
+    taken: HashMap<u64, RangeSet>,
 }
 
 /// Reader of the logs of one part.

@@ -4,7 +4,6 @@ use divan::{Bencher, counter::ItemsCount};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
     queue::{Content, Credit, Event, GroupId, GroupOptions, Mode, Order, Overflow, Queue, Receipt, Terms, Verdict},
-    shares::TenantId,
 };
 
 const TERMS: Terms = Terms {
@@ -36,9 +35,6 @@ impl Content for Letter {
     }
     fn key(&self) -> Option<u64> {
         self.key
-    }
-    fn tenant(&self) -> TenantId {
-        TenantId::NOBODY
     }
     fn is_void(&self) -> bool {
         false

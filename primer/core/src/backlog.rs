@@ -11,13 +11,20 @@ mod stubs;
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
+use primer_sets::{Bitmap, RangeSet};
+
 use self::cold::{Cold, Departure};
 pub use self::{
     cold::Left,
-    span::{Span, Stub, Tolerance},
+    span::{Span, Stub},
     stubs::Stubs,
 };
-use crate::commit::{Accepted, Refused};
+use crate::{
+    commit::{Accepted, Refused},
+    message::hastened,
+    publishers::{Limit, Measure, Publishers, TrimCause},
+    shares::TenantId,
+};
 
 /// Message that a backlog can hold.
 pub trait Item {
@@ -43,7 +50,7 @@ pub trait Item {
 /// Policy for new messages when a queue is at its high watermark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OverflowPolicy {
-    /// Trims the oldest unleased messages, down to the low watermark.
+    /// Trims the oldest unleased messages of the [largest users](crate::publishers), down to the low watermark.
     DropOldest,
     /// Refuses the new message.
     Reject,
@@ -61,6 +68,17 @@ pub struct Bounds {
 }
 
 impl Bounds {
+    /// Bounds that a queue never reaches. The count of its bytes must be able to pass the limit without an overflow.
+    pub const UNLIMITED: Self =
+        Self { messages_max: usize::MAX, bytes_max: usize::MAX / 2, overflow: OverflowPolicy::DropOldest };
+
+    /// Returns true if a queue can reach a watermark, and is trimmed there.
+    #[must_use]
+    pub fn trims(&self) -> bool {
+        let is_limited = self.messages_max < Self::UNLIMITED.messages_max || self.bytes_max < Self::UNLIMITED.bytes_max;
+        is_limited && self.overflow == OverflowPolicy::DropOldest
+    }
+
     /// Returns the low watermark: nine tenths of the high one, so that trimming does not run for every message.
     const fn low(high: usize) -> usize {
         high - high / 10
@@ -72,12 +90,14 @@ impl Bounds {
 pub struct Position(pub u64);
 
 /// Number of messages that left the queue without a delivery, by reason, since the last [`Backlog::take_dropped`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Dropped {
     /// Messages whose deadline passed.
     pub expired: u64,
     /// Messages trimmed at the high watermark.
     pub overflow: u64,
+    /// Reason for the first of these trims.
+    pub trim_cause: Option<TrimCause>,
     /// Messages refused at the high watermark.
     pub refused: u64,
     /// Messages dropped to make room on the disk.
@@ -121,6 +141,9 @@ pub struct Backlog<T> {
     dropped: Option<Box<Dropped>>,
     /// Stored messages and the newer ones behind them.
     cold: Option<Box<Cold<T>>>,
+    /// Publishers of the waiting messages. Messages that leave stay in the index until the next trim, or until they
+    /// outnumber the others.
+    publishers: Publishers,
     /// True if [`Self::take_left`] also returns messages that are not durable.
     reports_all: bool,
 }
@@ -140,6 +163,7 @@ impl<T: Item> Backlog<T> {
             bounds: bounds.into(),
             dropped: None,
             cold: None,
+            publishers: Publishers::new(),
             reports_all: false,
         }
     }
@@ -192,22 +216,27 @@ impl<T: Item> Backlog<T> {
         Accepted::new()
     }
 
-    /// Trims the oldest tenth of the unleased messages, to free memory for other sessions. A queue that rejects new
-    /// messages keeps all messages. Returns the number of trimmed messages.
+    /// Records the publisher of a waiting message. Only a queue that may be trimmed needs to know it.
+    pub fn note_publisher(&mut self, position: Position, user: &Arc<str>, cost: u32) {
+        self.publishers.add(TenantId::of_user(Some(user)), Some(user), &Bitmap::run(position.0, 1), cost.into());
+        if self.publishers.len() > 2 * self.len() as u64 + Bitmap::WIDTH_MAX {
+            self.update_publishers();
+        }
+    }
+
+    /// Frees the memory that records the publishers. The present messages then count as those of one user.
+    pub fn forget_publishers(&mut self) {
+        self.publishers = Publishers::new();
+    }
+
+    /// Trims a tenth of the unleased bytes, to free memory for other sessions. A queue that rejects new messages keeps
+    /// all messages. Returns the number of trimmed messages.
     pub fn thin_out(&mut self) -> usize {
         if self.bounds.overflow == OverflowPolicy::Reject {
             return 0;
         }
-        let ready = self.len() - self.leased_count;
-        let mut trimmed = 0;
-        while let count @ 1.. = self.pop_ready(ready.div_ceil(10) - trimmed, usize::MAX) {
-            trimmed += count;
-        }
-        if trimmed > 0 {
-            self.note_dropped().overflow += trimmed as u64;
-        }
-        give_back(&mut self.entries, BUSY_CAPACITY_MAX);
-        trimmed
+        let bytes = self.bytes() - self.leased_bytes;
+        self.trim(Limit::Memory, Measure::Bytes, bytes - bytes.div_ceil(10))
     }
 
     /// Leases the oldest message that is neither leased nor expired.
@@ -268,12 +297,12 @@ impl<T: Item> Backlog<T> {
         }
         let before = self.len();
         let mut soonest = u64::MAX;
-        self.drop_ready(|expires_at_ms, _| {
+        self.drop_ready(|expires_at_ms, positions| {
             let is_expired = now_ms > expires_at_ms;
             if !is_expired {
                 soonest = soonest.min(expires_at_ms);
             }
-            if is_expired { u64::MAX } else { 0 }
+            if is_expired { positions.clone() } else { Bitmap::default() }
         });
         self.soonest_expiry_ms = soonest;
         let expired = (before - self.len()) as u64;
@@ -347,6 +376,9 @@ impl<T: Item> Backlog<T> {
     /// queue that empties and fills would allocate again each time.
     pub fn give_back(&mut self) {
         give_back(&mut self.entries, IDLE_CAPACITY_MAX);
+        if !self.has_ready() {
+            self.forget_publishers();
+        }
     }
 
     /// Changes the limits, unless the next push would then trim messages that the queue has accepted under the present
@@ -430,24 +462,55 @@ impl<T: Item> Backlog<T> {
         if self.has_room(cost) || overflow == OverflowPolicy::Reject || never_fits {
             return self.has_room(cost);
         }
-        let messages_low = Bounds::low(messages_max);
-        let bytes_low = Bounds::low(bytes_max);
-        let mut trimmed = 0;
-        while self.len() >= messages_low || self.bytes() + cost > bytes_low {
-            let count = match (self.len() + 1).saturating_sub(messages_low) {
-                0 => self.pop_ready(usize::MAX, self.bytes() + cost - bytes_low),
-                excess => self.pop_ready(excess, usize::MAX),
-            };
-            if count == 0 {
-                break;
-            }
-            trimmed += count as u64;
+        let messages_low = (Bounds::low(messages_max) - 1).saturating_sub(self.leased_count);
+        let bytes_low = Bounds::low(bytes_max).saturating_sub(self.leased_bytes + cost);
+        for (measure, low) in [(Measure::Messages, messages_low), (Measure::Bytes, bytes_low)] {
+            self.trim(Limit::Watermark(measure), measure, low);
         }
-        if trimmed > 0 {
-            self.note_dropped().overflow += trimmed;
-        }
-        give_back(&mut self.entries, BUSY_CAPACITY_MAX);
         true
+    }
+
+    /// Drops the oldest messages of the largest users, until the unleased ones amount to at most `amount_max`. Returns
+    /// the number of dropped messages.
+    fn trim(&mut self, limit: Limit, measure: Measure, amount_max: usize) -> usize {
+        let total = |queue: &Self| match measure {
+            Measure::Messages => (queue.len() - queue.leased_count) as u64,
+            Measure::Bytes => (queue.bytes() - queue.leased_bytes) as u64,
+        };
+        let before = self.len();
+        if total(self) > amount_max as u64 {
+            self.update_publishers();
+        }
+        while let Some(victims) =
+            self.publishers.select_victims(measure, total(self), amount_max as u64, || self.ready_spans())
+        {
+            let count = self.drop_among(&victims.positions.iter().cloned().collect());
+            victims.positions.iter().for_each(|positions| self.publishers.remove(positions));
+            let dropped = self.note_dropped();
+            dropped.overflow += count;
+            dropped.trim_cause.get_or_insert(TrimCause { limit, user: victims.user });
+        }
+        before - self.len()
+    }
+
+    /// Removes the messages that no longer wait from the index of the publishers.
+    fn update_publishers(&mut self) {
+        if self.publishers.len() > 0 {
+            let waiting = self.ready_spans().map(|(positions, _)| positions).collect();
+            self.publishers.retain(&waiting);
+        }
+    }
+
+    /// Returns the positions and the cost of each unleased message or span, oldest first.
+    fn ready_spans(&self) -> impl Iterator<Item = (Bitmap, u32)> {
+        let single = |entry: &Entry<T>| {
+            let cost = u32::try_from(entry.item.as_ref()?.cost()).unwrap_or(u32::MAX);
+            Some((Bitmap::run(entry.position, 1), cost))
+        };
+        let stored =
+            self.cold.iter().flat_map(|cold| cold.stored.spans()).map(|span| (span.positions.clone(), span.cost));
+        let fresh = self.cold.iter().flat_map(|cold| &cold.fresh).filter_map(single);
+        self.entries.range(self.leased_entries..).filter_map(single).chain(stored).chain(fresh)
     }
 
     /// Removes the gaps at the front, and all gaps if there are too many.
@@ -655,11 +718,12 @@ impl<T: Item> Backlog<T> {
     ///
     /// # Panics
     /// If the queue has stored messages already.
-    pub fn restore(&mut self, stubs: Stubs) {
+    pub fn restore(&mut self, stubs: Stubs, publishers: Publishers) {
         assert_eq!(self.cold_len(), 0, "stored messages are restored once");
+        self.publishers = publishers;
         for span in stubs.spans() {
-            self.next = self.next.max(span.positions().end);
-            self.soonest_expiry_ms = self.soonest_expiry_ms.min(span.all.expires_at_ms);
+            self.next = self.next.max(span.positions.end());
+            self.soonest_expiry_ms = self.soonest_expiry_ms.min(span.expires_at_ms);
         }
         if !stubs.is_empty() {
             self.cold.get_or_insert_default().stored = stubs;
@@ -678,9 +742,9 @@ impl<T: Item> Backlog<T> {
     /// Brings the expiry of some stored messages nearer. `is_meant` gets the reference of each.
     pub fn hasten_expiry(&mut self, by_ms: i64, is_meant: impl Fn(u64) -> bool) {
         let spans = self.cold.iter_mut().flat_map(|cold| cold.stored.spans_mut());
-        for span in spans.filter(|span| is_meant(span.all.reference)) {
-            span.hasten_expiry(by_ms);
-            self.soonest_expiry_ms = self.soonest_expiry_ms.min(span.all.expires_at_ms);
+        for span in spans.filter(|span| is_meant(span.reference)) {
+            span.expires_at_ms = hastened(span.expires_at_ms, by_ms);
+            self.soonest_expiry_ms = self.soonest_expiry_ms.min(span.expires_at_ms);
         }
     }
 
@@ -711,14 +775,7 @@ impl<T: Item> Backlog<T> {
     #[must_use]
     pub fn memory(&self) -> usize {
         let stubs = self.cold.as_ref().map_or(0, |cold| cold.stored.memory());
-        self.leased_bytes + self.ready_bytes + stubs
-    }
-
-    /// Returns true if the stored messages take very little of a `memory_limit` for their number.
-    #[must_use]
-    pub fn is_compact(&self, memory_limit: usize) -> bool {
-        let is_folded = self.cold.as_ref().is_some_and(|cold| cold.stored.is_folded());
-        is_folded && self.memory() <= memory_limit / crate::limits::COMPACT_MEMORY_PART
+        self.leased_bytes + self.ready_bytes + stubs + self.publishers.memory()
     }
 
     /// Releases the memory of ready messages, up to the first message that is not stored yet. Drops messages
@@ -737,9 +794,9 @@ impl<T: Item> Backlog<T> {
             assert!(cold.fresh.is_empty(), "newer messages are apart only while there are stored ones before them");
             cold.fresh = ready.collect();
         } else {
-            // Backwards, because these usually come before the stored messages. An inserted message may have to stay.
-            let (leaving, staying): (Vec<Entry<T>>, Vec<Entry<T>>) = ready.rev().partition(is_stored);
-            self.entries.extend(staying.into_iter().rev());
+            // An inserted message may have to stay.
+            let (leaving, staying): (Vec<Entry<T>>, Vec<Entry<T>>) = ready.partition(is_stored);
+            self.entries.extend(staying);
             for entry in leaving {
                 self.ready_bytes -= entry.item.as_ref().map_or(0, T::cost);
                 stub_of(&entry).into_iter().for_each(|stub| cold.stored.insert(stub));
@@ -797,24 +854,18 @@ impl<T: Item> Backlog<T> {
         self.entries.get_mut(index)?.item.as_mut()
     }
 
-    /// Calls `show` with the probable reference and the length of each stored message that is not leased. `show`
-    /// returns false if it needs no higher reference.
-    pub fn each_stored(&self, mut show: impl FnMut(u64, u32) -> bool) {
-        let ready = self.entries.iter().skip(self.leased_entries);
-        let (stored, fresh) = self.cold.as_ref().map(|cold| (&cold.stored, &cold.fresh)).unzip();
-        stored.into_iter().flat_map(Stubs::spans).for_each(|span| span.show_each(&mut show));
-        for (reference, len) in ready.chain(fresh.into_iter().flatten()).filter_map(|entry| entry.item.as_ref()?.stub())
-        {
-            show(reference, len);
+    /// Drops the messages that the store has selected at its disk limit, unless they are leased.
+    pub fn evict(&mut self, expired: &RangeSet, evicted: &RangeSet) {
+        let expired = self.drop_among(expired);
+        // The store has read their deadlines, of which a span knows only the latest.
+        for departure in self.cold.iter_mut().flat_map(|cold| &mut cold.left).filter(|_| expired > 0) {
+            if let Departure::Stored(span) = departure {
+                span.expires_at_ms = 0;
+            }
         }
-    }
-
-    /// Drops the messages that may be stored before `reference`, and are not leased.
-    pub fn evict_below(&mut self, reference: u64) {
-        let before = self.len();
-        self.drop_ready(|_, span| span.map_or(0, |span| span.stored_before(reference).end));
-        let evicted = (before - self.len()) as u64;
-        if evicted > 0 {
+        let evicted = self.drop_among(evicted);
+        if expired + evicted > 0 {
+            self.note_dropped().expired += expired;
             self.note_dropped().evicted += evicted;
         }
     }
@@ -859,15 +910,25 @@ impl<T: Item> Backlog<T> {
         self.cold.get_or_insert_default().left.push(departure);
     }
 
-    /// Removes messages that are not leased, and does not count them. `drop_below` gets the deadline of some
-    /// neighbours, with their span if they are stored, and returns the position below which they go.
-    fn drop_ready(&mut self, mut drop_below: impl FnMut(u64, Option<&Span>) -> u64) {
+    /// Removes the messages at some positions that are not leased, and returns their number.
+    fn drop_among(&mut self, positions: &RangeSet) -> u64 {
+        let before = self.len();
+        if let Some((_, last)) = positions.run_up_to(u64::MAX) {
+            let select = |present: &Bitmap| (present.first() <= last).then(|| positions.intersection(present));
+            self.drop_ready(|_, present| select(present).unwrap_or_default());
+        }
+        (before - self.len()) as u64
+    }
+
+    /// Removes messages that are not leased, and does not count them. `select` gets the latest deadline and the positions
+    /// of some neighbors, and returns the positions to remove.
+    fn drop_ready(&mut self, mut select: impl FnMut(u64, &Bitmap) -> Bitmap) {
         let mut left: Vec<(Position, T)> = Vec::new();
         let mut index = 0;
         let leased = self.leased_entries;
         let mut keeps = |entry: &mut Entry<T>| {
             let Some(item) = &entry.item else { return true };
-            let stays = entry.position >= drop_below(item.expires_at_ms(), stub_of(entry).map(Span::from).as_ref());
+            let stays = select(item.expires_at_ms(), &Bitmap::run(entry.position, 1)).is_empty();
             left.extend(entry.item.take_if(|_| !stays).map(|item| (Position(entry.position), item)));
             stays
         };
@@ -877,7 +938,8 @@ impl<T: Item> Backlog<T> {
         });
         if let Some(cold) = &mut self.cold {
             cold.fresh.retain_mut(&mut keeps);
-            let spans = cold.stored.remove_fronts(|span| drop_below(span.all.expires_at_ms, Some(span)));
+            let spans =
+                cold.stored.remove_selected(&self.publishers, |span| select(span.expires_at_ms, &span.positions));
             cold.left.extend(spans.into_iter().map(Departure::Stored));
         }
         for (position, item) in left {
@@ -886,24 +948,6 @@ impl<T: Item> Backlog<T> {
         }
         self.warm_up();
         give_back(&mut self.entries, BUSY_CAPACITY_MAX);
-    }
-
-    /// Removes some of the oldest messages that are not leased: at most `count_max`, and no more than it takes to free
-    /// `bytes`. Returns their number, which is 0 if there are none.
-    fn pop_ready(&mut self, count_max: usize, bytes: usize) -> usize {
-        if count_max == 0 {
-            return 0;
-        }
-        if let Some(Entry { position, item: Some(item) }) = self.entries.remove(self.leased_entries) {
-            self.ready_bytes -= item.cost();
-            self.leave(Position(position), Left::Item(item));
-            return 1;
-        }
-        let Some(cold) = &mut self.cold else { return 0 };
-        let Some(span) = cold.stored.pop_first(count_max, bytes) else { return 0 };
-        cold.left.push(Departure::Stored(span));
-        self.warm_up();
-        span.count.into()
     }
 
     /// Moves the newer messages to the entries when no stored message is left.

@@ -17,6 +17,7 @@ pub mod message;
 pub mod message_bytes;
 pub mod pending;
 pub mod properties;
+pub mod publishers;
 pub mod quantity;
 pub mod queue;
 pub mod rate_limiter;

@@ -9,9 +9,19 @@ pub const PRIORITY_MAX: u8 = 9;
 /// Default priority of a message: the middle of the range, as in JMS.
 pub const PRIORITY_DEFAULT: u8 = 4;
 
-/// Maximum number of messages that a group with ordered keys sets aside while their keys are busy. At the maximum, the
-/// group waits until some are finished, so that one slow key does not move a whole backlog into memory.
-pub const ASIDE_MAX: usize = 10_000;
+/// Default for the memory in which a group keeps its busy keys and the messages that wait for them, in bytes.
+pub const KEYS_BYTES_MAX: usize = 16 << 20;
+
+/// Memory of a busy key with a failed message, and of each message that waits for its key.
+pub const BUSY_KEY_BYTES: usize = 320;
+pub(crate) const ASIDE_BYTES: usize = 2;
+
+/// Number of waiting retries in a group up to which each keeps its exact time. Further ones share their times, and may
+/// be late by their delay divided by [`RETRY_SLACK_PART`].
+pub const EXACT_RETRIES_MAX: usize = 1_024;
+
+/// Divisor of a retry's delay: the most that it may be late in a group with many retries.
+pub const RETRY_SLACK_PART: u64 = 16;
 
 /// Number of messages scanned for expiry per millisecond of pause before the next scan. Without the pause, a queue with
 /// a million messages that expire one by one would do nothing but scan.
@@ -26,32 +36,21 @@ pub const LOAD_BYTES: usize = 4 << 20;
 /// Memory for the due time of a delayed message, in the queue and in one group.
 pub const DELAY_BYTES: usize = 128;
 
-/// Number of messages up to which a queue knows the size and the deadline of each stored one.
-pub const EXACT_MESSAGES_MAX: usize = 256;
+/// Divisor of a backlog's length: the most messages with different sizes or deadlines that share one entry. A short
+/// backlog thus keeps exact statistics.
+pub const INEXACT_SPAN_PART: usize = 16;
 
 /// Maximum bytes of the stored messages that share one entry in memory: some 800 readings. Bounds the errors of their
-/// mean size, and what an eviction takes too much.
+/// mean size and of their common deadline.
 pub const SPAN_BYTES_MAX: u32 = 256 << 10;
 
-/// Mean number of stored messages for each entry above which a backlog is *compact*.
-pub const COMPACT_MESSAGES_MIN: usize = 64;
+/// Maximum number of other records between these messages. It is below the gap that a store leaves at startup, so the
+/// messages of two processes never share an entry.
+pub const SPAN_SLACK_MAX: u32 = 1 << 21;
 
-/// Divisor of the memory limit. A compact backlog that takes less is never trimmed for memory: it would lose thousands
-/// of messages for a few kilobytes.
-pub const COMPACT_MEMORY_PART: usize = 4;
-
-/// Maximum number of other records between these messages. A read may have to pass over all of them.
-pub const SPAN_REFERENCES_MAX: u16 = 4_096;
-
-/// Maximum time between their deadlines. An expired message is never delivered, but counts for as much longer.
-pub const SPAN_EXPIRY_MS_MAX: u16 = 60_000;
-
-/// Number of entries of one priority above which the messages of several users share entries. Such messages count in
-/// no user's share.
-pub const UNMIXED_ENTRIES_MAX: usize = 16_384;
-
-/// Number of consecutive messages of one user that stay in the user's share even then. A flood consists of such runs.
-pub const UNMIXED_RUN_MIN: u16 = 256;
+/// Maximum number of users that a queue tells apart among 4,096 neighboring messages. Each takes a bit per message. A
+/// user must hold more than one in so many of a full queue to be trimmed before the others.
+pub const BLOCK_PUBLISHERS_MAX: usize = 8;
 
 /// Bytes of ready messages kept in memory, although stored.
 pub const READY_HOT_BYTES: usize = 16 << 20;

@@ -31,7 +31,9 @@ pub mod name;
 mod occupancy;
 mod options;
 mod peek;
+mod position_queue;
 mod priority_list;
+mod retries;
 mod tracker;
 mod verdict;
 mod window;
@@ -39,7 +41,9 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-use std::ops::Range;
+use std::sync::Arc;
+
+use primer_sets::{Bitmap, RangeSet};
 
 pub use self::{
     dedupe::{Dedupe, id_of_user},
@@ -56,7 +60,8 @@ pub use crate::backlog::{Left, Position, Stub};
 use crate::{
     backlog::Span,
     commit::{Accepted, Refused},
-    limits::PEEK_MAX,
+    limits::{KEYS_BYTES_MAX, LOAD_WINDOW, PEEK_MAX},
+    publishers::{Limit, Measure, Publishers, TrimCause},
     shares::TenantId,
     time::SteadyTime,
 };
@@ -69,8 +74,10 @@ pub trait Content: Clone {
     fn expires_at_ms(&self) -> u64;
     /// Returns the hash of the ordering key. Two keys with the same hash wait for each other, which is harmless.
     fn key(&self) -> Option<u64>;
-    /// Returns the user in whose share of the queue the message counts.
-    fn tenant(&self) -> TenantId;
+    /// Returns the name of the user who published the message.
+    fn user(&self) -> Option<&Arc<str>> {
+        None
+    }
     /// Returns true if the store refused the message after the push. Such a message counts as never pushed.
     fn is_void(&self) -> bool;
     /// Returns the store's reference to the message and the stored length in bytes; `None` until the message is stored.
@@ -125,6 +132,8 @@ pub struct Queue<T> {
     occupancy_at_leader: Option<Box<Occupancy>>,
     /// Number of active holds; see [`Queue::hold`].
     holds: u32,
+    last_trim: Option<Box<TrimCause>>,
+    keys_bytes_max: usize,
 }
 
 impl<T: Content> Queue<T> {
@@ -140,6 +149,8 @@ impl<T: Content> Queue<T> {
             role: Role::Leader,
             occupancy_at_leader: None,
             holds: 0,
+            last_trim: None,
+            keys_bytes_max: KEYS_BYTES_MAX,
         }
     }
 
@@ -186,7 +197,7 @@ impl<T: Content> Queue<T> {
         let fits = match overflow {
             // In a queue that trims, the reserve for other users would cost old messages.
             Overflow::Reject if self.may_evict() && !self.has_room(cost) => false,
-            Overflow::Reject => self.admits(now_ms, item.tenant(), 1, cost),
+            Overflow::Reject => self.admits(now_ms, TenantId::of_user(item.user().map(|user| &**user)), 1, cost),
             _ => self.has_room(cost) || self.is_trimmed_elsewhere(cost) || self.make_room(overflow, now_ms, cost),
         };
         if !fits {
@@ -408,7 +419,7 @@ impl<T: Content> Queue<T> {
             return;
         }
         for positions in self.tracker.messages.positions(|entry| entry.wanted & (1 << slot) != 0) {
-            self.tracker.finish_all(slot, positions, EndReason::Removed);
+            self.tracker.finish_all(slot, &positions, EndReason::Removed);
         }
         self.tracker.groups.remove(slot);
     }
@@ -471,9 +482,36 @@ impl<T: Content> Queue<T> {
         GroupStats {
             pending: group.pending,
             leased: group.leases.len(),
-            waiting: group.delays.len(),
+            waiting: group.waiting_len(),
             consumers: group.consumers.len(),
         }
+    }
+
+    /// Returns about how many messages of a group wait for another attempt, whether or not their delay has ended.
+    #[must_use]
+    pub fn retry_count(&self, group: GroupId) -> usize {
+        let group = self.tracker.groups.get(usize::from(group.0));
+        group.map_or(0, |group| group.delays.len() + group.retries.as_ref().map_or(0, |retries| retries.len()))
+    }
+
+    /// Limits the memory in which each group keeps its busy keys and the messages that wait for them. At the limit, the
+    /// group reads no further until some are finished.
+    pub const fn limit_keys(&mut self, bytes_max: usize) {
+        self.keys_bytes_max = bytes_max;
+    }
+
+    /// Returns true if a group has reached the limit of [`limit_keys`](Self::limit_keys).
+    #[must_use]
+    pub fn is_blocked_by_keys(&self, group: GroupId) -> bool {
+        let keys = self.tracker.groups.get(usize::from(group.0)).and_then(|group| group.keys.as_ref());
+        keys.is_some_and(|keys| keys.memory() >= self.keys_bytes_max)
+    }
+
+    /// Returns the number of messages that a group has set aside because their key is busy.
+    #[must_use]
+    pub fn waiting_for_key(&self, group: GroupId, key: u64) -> usize {
+        let keys = self.tracker.groups.get(usize::from(group.0)).and_then(|group| group.keys.as_ref());
+        keys.and_then(|keys| keys.busy.get(&key)).map_or(0, keys::Key::len)
     }
 
     /// Returns the credit of a consumer, with true while the consumer is on standby.
@@ -510,6 +548,7 @@ impl<T: Content> Queue<T> {
                         slot,
                         now_ms,
                         deliveries_max,
+                        keys_bytes_max: self.keys_bytes_max,
                     }
                     .run();
                 }
@@ -604,7 +643,7 @@ impl<T: Content> Queue<T> {
         let Some(group) = self.tracker.groups.get_mut(slot) else { return };
         let others = OtherConsumers {
             has_consumers: group.consumers.len() > 1,
-            has_messages: group.pending > group.leases.len() + group.delays.len(),
+            has_messages: group.pending > group.leases.len() + group.waiting_len(),
         };
         for (assignment, verdict) in group.expire(now_ms, others) {
             let verdict = match verdict {
@@ -617,6 +656,9 @@ impl<T: Content> Queue<T> {
 
     /// Ends the delays that have passed.
     fn end_delays(&mut self, slot: usize, now_ms: u64) {
+        if let Some(retries) = self.tracker.groups.get_mut(slot).and_then(|group| group.retries.as_mut()) {
+            retries.on_time(now_ms);
+        }
         loop {
             let Some(group) = self.tracker.groups.get_mut(slot) else { return };
             let Some((position, Waiting { attempts, key })) = group.delays.pop_due(now_ms) else { return };
@@ -662,7 +704,10 @@ impl<T: Content> Queue<T> {
         if delay_ms == 0 || !self.tracker.messages.wants(slot, position) {
             self.tracker.give_back(slot, position, attempts, lease.key);
         } else if let Some(group) = self.tracker.groups.get_mut(slot) {
-            group.delays.insert(now_ms.saturating_add(delay_ms), position, Waiting { attempts, key: lease.key });
+            match lease.key {
+                None => group.retries.get_or_insert_default().insert(now_ms, delay_ms, position, attempts),
+                key => group.delays.insert(now_ms.saturating_add(delay_ms), position, Waiting { attempts, key }),
+            }
         }
     }
 }
@@ -677,21 +722,25 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Trims a tenth of the messages as at the high watermark, because the node is short of memory or disk.
-    pub fn thin_out(&mut self) {
-        let greedy = self.tracker.messages.largest_tenant();
-        let len_wanted = self.tracker.messages.len - self.tracker.messages.len.div_ceil(10);
-        self.tracker.trim(EndReason::Trimmed, greedy, |messages, _| messages.len.saturating_sub(len_wanted) as u64);
+    /// Trims a tenth of the bytes as at the high watermark, because the node has reached a limit.
+    pub fn thin_out(&mut self, limit: Limit) {
+        let bytes_max = self.bytes() - self.bytes().div_ceil(10);
+        self.trim(EndReason::Trimmed, limit, Measure::Bytes, bytes_max);
     }
 
-    /// Drops the messages that may be stored before `reference`, and are not leased.
-    pub fn evict_below(&mut self, reference: u64) {
-        if !self.may_evict() {
-            return;
+    /// Returns the reason for the last trim.
+    #[must_use]
+    pub fn last_trim(&self) -> Option<&TrimCause> {
+        self.last_trim.as_deref()
+    }
+
+    /// Drops the messages that the store has selected at its disk limit, unless they are leased. A queue that
+    /// [may not evict](Self::may_evict) drops only the expired ones.
+    pub fn evict(&mut self, expired: &RangeSet, evicted: &RangeSet) {
+        self.tracker.end_unleased(expired.bitmaps(), EndReason::Expired);
+        if self.may_evict() {
+            self.tracker.end_unleased(evicted.bitmaps(), EndReason::Evicted);
         }
-        let spans = self.tracker.messages.spans();
-        let old = spans.map(|span| span.stored_before(reference)).filter(|positions| !positions.is_empty());
-        self.tracker.end_unleased(old.collect(), EndReason::Evicted);
     }
 
     /// Removes all unleased messages. Returns the number of removed messages.
@@ -735,9 +784,8 @@ impl<T: Content> Queue<T> {
         self.tracker.messages.has_room(&self.terms, cost)
     }
 
-    /// Trims expired messages first, then, if the policy allows, the oldest ones of the lowest priority, down to the
-    /// low watermark, which is nine tenths of the high one. A user with more than four fifths of the messages or bytes
-    /// loses before all others. Returns true if a message of `cost` bytes may be added.
+    /// Removes expired messages first. Then, if the policy allows, trims down to the low watermark, which is nine tenths
+    /// of the high one. Returns true if a message of `cost` bytes may be added.
     ///
     /// Leased messages cannot be trimmed, and do not keep the new one out: a consumer that hangs would stop the
     /// publishers. The credit of the consumers bounds the excess.
@@ -753,20 +801,26 @@ impl<T: Content> Queue<T> {
         if self.has_room(cost) || never_fits {
             return self.has_room(cost);
         }
-        let terms = &self.terms;
-        if let Some(greedy) = self.tracker.messages.greedy_tenant(terms, cost) {
-            self.tracker.trim(fate, Some(greedy), |messages, each| {
-                // In small steps, because the tenant may lose its lead before the queue reaches the low watermark.
-                let step = if messages.greedy_tenant(terms, cost) == Some(greedy) {
-                    1 + messages.len as u64 / 1_024
-                } else {
-                    0
-                };
-                messages.above_low_watermark(terms, cost, each).min(step)
-            });
+        let Terms { messages_max, bytes_max, .. } = self.terms;
+        let messages_low = (messages_max - messages_max / 10 - 1) as u64;
+        let bytes_low = (bytes_max - bytes_max / 10).saturating_sub(cost as u64);
+        for (measure, low) in [(Measure::Messages, messages_low), (Measure::Bytes, bytes_low)] {
+            self.trim(fate, Limit::Watermark(measure), measure, low);
         }
-        self.tracker.trim(fate, None, |messages, each| messages.above_low_watermark(terms, cost, each));
         true
+    }
+
+    /// Ends unleased messages until the queue holds at most `amount_max`: those of the largest users, lowest priority and
+    /// oldest first.
+    fn trim(&mut self, fate: EndReason, limit: Limit, measure: Measure, amount_max: u64) {
+        let mut cause = None;
+        while let Some(victims) = self.tracker.select_victims(measure, amount_max) {
+            victims.positions.iter().for_each(|positions| self.tracker.end_all(positions, fate));
+            cause.get_or_insert(TrimCause { limit, user: victims.user });
+        }
+        if let Some(cause) = cause {
+            self.last_trim = Some(Box::new(cause));
+        }
     }
 }
 
@@ -832,28 +886,33 @@ impl<T: Content> Queue<T> {
     /// Returns the messages that have to be loaded before they can be dispatched, since the last call. The owner calls
     /// [`fill`](Self::fill) or [`lose`](Self::lose) for each of them, and then [`dispatch`](Self::dispatch).
     pub fn take_to_load(&mut self) -> Vec<Stub> {
-        self.tracker.messages.take_to_load()
+        let Tracker { messages, groups, .. } = &mut self.tracker;
+        for group in groups.iter().filter(|group| !group.unloaded.is_empty()) {
+            if !group.consumers.is_empty() && group.returned.len() < LOAD_WINDOW {
+                messages.ask_for(group.unloaded.keys().copied(), 2 * LOAD_WINDOW);
+            }
+        }
+        messages.take_to_load()
     }
 
     /// Adds the loaded content of a stored message. Call [`dispatch`](Self::dispatch) before the next
     /// [`page_out`](Self::page_out), which can release the content again.
     pub fn fill(&mut self, position: Position, item: T) {
         self.tracker.messages.fill(position, item);
+        for slot in self.tracker.groups.slots() {
+            let retry = self.tracker.groups.get_mut(slot).and_then(|group| group.unloaded.remove(&position.0));
+            retry.into_iter().for_each(|attempts| self.tracker.give_back(slot, position.0, attempts, None));
+        }
     }
 
     /// Removes a stored message that could not be read.
     pub fn lose(&mut self, position: Position) {
-        self.lose_all(position.0..position.0 + 1);
+        self.lose_all(&Bitmap::run(position.0, 1));
     }
 
-    /// Removes the messages `within` a range that are only in the store, because the store has lost them.
-    pub fn lose_all(&mut self, mut within: Range<u64>) {
-        while let Some((positions, entry)) = self.tracker.messages.first_within(&within) {
-            within.start = positions.end;
-            if entry.cold_span().is_some() {
-                self.tracker.end_all(positions, EndReason::Lost);
-            }
-        }
+    /// Removes the messages at some positions that are only in the store, because the store has lost them.
+    pub fn lose_all(&mut self, positions: &Bitmap) {
+        self.tracker.end_where(positions, EndReason::Lost, |_, entry| matches!(entry.place, Slot::Stored { .. }));
     }
 
     /// Counts messages that a start has not found.
@@ -871,7 +930,19 @@ impl<T: Content> Queue<T> {
     /// Like [`page_out`](Self::page_out), once the messages in memory take more than `bytes_max`. At most half of that stays.
     /// Cheap enough for each turn.
     pub fn chill_above(&mut self, bytes_max: usize) {
+        // At the disk limit, the store finds the publishers in the records.
+        let is_unlimited = self.terms.messages_max == usize::MAX && self.terms.bytes_max == u64::MAX;
+        let tracks_publishers = !(is_unlimited && self.may_evict());
+        self.tracker.messages.tracks_publishers = tracks_publishers;
+        if !tracks_publishers {
+            self.forget_publishers();
+        }
         self.tracker.messages.chill_above(bytes_max, &self.tracker.groups);
+    }
+
+    /// Frees the memory that records the publishers. The present messages then count as those of one user.
+    pub fn forget_publishers(&mut self) {
+        self.tracker.messages.publishers = Publishers::new();
     }
 
     /// Releases memory that an idle queue does not need.
@@ -884,7 +955,7 @@ impl<T: Content> Queue<T> {
     pub fn end_void(&mut self) -> bool {
         let void = self.tracker.messages.positions(|entry| matches!(&entry.place, Slot::Hot(item) if item.is_void()));
         for positions in &void {
-            self.tracker.end(positions.start, EndReason::Void);
+            self.tracker.end(positions.first(), EndReason::Void);
         }
         !void.is_empty()
     }
@@ -892,8 +963,8 @@ impl<T: Content> Queue<T> {
     /// Restores messages of a previous run, in any order. Returns false if one of their positions is taken. The
     /// groups for which `wants` returns true need the messages. If there are no groups, the messages wait for the first
     /// one. If there are groups and none needs the messages, they were finished before and are removed. `due_ms` is the
-    /// same as in [`push`](Self::push). Groups have to be restored first. A message that is due later, or whose
-    /// attempts were restored, has to come alone.
+    /// same as in [`push`](Self::push). Groups have to be restored first. A message that is due later must
+    /// come alone.
     pub fn restore(
         &mut self,
         priority: u8,
@@ -916,7 +987,6 @@ impl<T: Content> Queue<T> {
     pub fn restore_attempts(&mut self, group: GroupId, position: Position, attempts: u32) {
         if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
             group.attempts_before.insert(position.0, attempts);
-            self.tracker.messages.find_mut(position.0); // the message needs an entry of its own
         }
     }
 
@@ -936,29 +1006,18 @@ impl<T: Content> Queue<T> {
         self.tracker.messages.drain()
     }
 
-    /// Calls `show` with the probable reference and the length of each stored message. `show` returns false if it
-    /// needs no higher reference.
-    pub fn each_stored(&self, mut show: impl FnMut(u64, u32) -> bool) {
-        self.tracker.messages.spans().for_each(|span| span.show_each(&mut show));
-    }
-
     /// Returns the bytes of memory that the messages take.
     #[must_use]
     pub fn memory(&self) -> usize {
         let of_ids = self.dedupe.as_ref().map_or(0, |dedupe| dedupe.memory());
-        self.tracker.messages.memory() + of_ids
+        let of_keys: usize = self.tracker.groups.iter().filter_map(|group| Some(group.keys.as_ref()?.memory())).sum();
+        self.tracker.messages.memory() + of_ids + of_keys
     }
 
     /// Returns the part of that memory which describes the messages on the disk, and the delayed ones.
     #[must_use]
     pub fn index_memory(&self) -> usize {
         self.tracker.messages.index_memory()
-    }
-
-    /// Returns true if the messages on the disk take very little of a `memory_limit` for their number.
-    #[must_use]
-    pub fn is_compact(&self, memory_limit: usize) -> bool {
-        self.tracker.messages.is_compact(memory_limit)
     }
 }
 
@@ -988,21 +1047,21 @@ impl<T: Content> Queue<T> {
         self.occupancy_at_leader = occupancy.map(Box::new);
     }
 
-    /// Removes the messages at ascending positions, which other replicas keep. No counter changes. Their identifiers
+    /// Removes the messages at some positions, which other replicas keep. No counter changes. Their identifiers
     /// are forgotten, because a copy that returns would otherwise look like the duplicate of a finished message.
-    pub fn give_away(&mut self, positions: &[Range<u64>]) {
+    pub fn give_away(&mut self, positions: &RangeSet) {
         let counts = self.tracker.counts;
-        positions.iter().for_each(|positions| self.tracker.end_all(positions.clone(), EndReason::Removed));
+        positions.bitmaps().for_each(|positions| self.tracker.end_all(&positions, EndReason::Removed));
         self.tracker.counts = counts;
-        self.dedupe.iter_mut().for_each(|dedupe| dedupe.forget_messages(|position| is_among(positions, position)));
+        self.dedupe.iter_mut().for_each(|dedupe| dedupe.forget_messages(|position| positions.contains(position)));
     }
 
     /// Ends messages that were handled at another node: for one group, or for all groups. Leases stay until their end.
-    pub fn settle(&mut self, group: Option<GroupId>, positions: Range<u64>) {
+    pub fn settle(&mut self, group: Option<GroupId>, positions: &Bitmap) {
         match group {
             Some(group) => {
                 if let Some(keys) = self.tracker.groups.keys_mut(usize::from(group.0)) {
-                    keys.note_ended();
+                    keys.note_ended(positions.len() as usize);
                 }
                 self.tracker.finish_all(usize::from(group.0), positions, EndReason::Acked);
             }
@@ -1039,17 +1098,15 @@ impl<T: Content> Queue<T> {
         self.role
     }
 
-    /// Returns the positions of all messages, ascending.
+    /// Returns the positions of all messages.
     #[must_use]
-    pub fn all_positions(&self) -> Vec<Range<u64>> {
-        let mut all = self.tracker.messages.positions(|_| true);
-        all.sort_unstable_by_key(|positions| positions.start);
-        all
+    pub fn all_positions(&self) -> RangeSet {
+        self.tracker.messages.positions(|_| true).into_iter().collect()
     }
 
     /// Returns the positions of the messages that a group has finished, or never needed.
     #[must_use]
-    pub fn finished_by(&self, group: GroupId) -> Vec<Range<u64>> {
+    pub fn finished_by(&self, group: GroupId) -> Vec<Bitmap> {
         self.tracker.messages.positions(|entry| entry.wanted & (1 << group.0) == 0)
     }
 
@@ -1126,10 +1183,4 @@ impl<T: Content> Queue<T> {
         }
         self.tracker.messages.due.get(&position).map_or(DeliveryState::Ready, |due_ms| DeliveryState::Waiting(*due_ms))
     }
-}
-
-/// Returns true if one of the ascending ranges has a position.
-#[must_use]
-pub fn is_among(ranges: &[Range<u64>], position: u64) -> bool {
-    ranges.get(ranges.partition_point(|range| range.end <= position)).is_some_and(|range| range.start <= position)
 }

@@ -84,6 +84,11 @@ impl Shares {
         };
     }
 
+    /// Returns each tenant that holds anything, with its amount.
+    pub fn iter(&self) -> impl Iterator<Item = (TenantId, u64)> {
+        self.0.iter().flat_map(|held| &held.by_tenant).map(|(tenant, amount)| (*tenant, *amount))
+    }
+
     /// Returns true if a tenant holds more than its share, while `free` is left.
     #[must_use]
     pub fn is_exceeded(&self, tenant: TenantId, free: usize) -> bool {

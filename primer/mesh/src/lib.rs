@@ -6,7 +6,7 @@
 //!
 //! Each module imports only those before it.
 //!
-//! 1. `limits`, `id`, `run_map`, `wall_clock`, `disk_stall`: constants and small types.
+//! 1. `limits`, `id`, `wall_clock`, `disk_stall`: constants and small types.
 //! 2. `copies`: the nodes that hold a session, a queue or a log.
 //! 3. `membership`: the nodes that answer.
 //! 4. `table`: the rows that every node has, and their gossip.
@@ -31,7 +31,6 @@ pub mod membership;
 pub mod queue;
 pub mod retained;
 pub mod routes;
-pub mod run_map;
 pub mod session;
 pub mod table;
 pub mod wall_clock;

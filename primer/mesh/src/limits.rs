@@ -204,6 +204,9 @@ pub const FETCH_TIMEOUT_MS: u64 = 30_000;
 /// Pause between two offers to a holder that lacks messages, in milliseconds. A holder may be without room for days.
 pub const OFFER_PAUSE_MS: Backoff<u64> = Backoff { first: 500, max: 8_000 };
 
+/// Memory of a message that waits for older ones, in bytes.
+pub const HELD_BACK_BYTES: usize = 96;
+
 /// Maximum number of runs of done messages that a replica remembers. Each restart of a publisher's node adds one run.
 pub const DONE_RUNS_MAX: usize = 256;
 

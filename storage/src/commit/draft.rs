@@ -202,8 +202,8 @@ impl Draft {
         self.moves.push(change);
     }
 
-    /// Adds a message. The parts of `content` are returned as one piece; the last part counts as the payload. Without
-    /// `expires_steady_ms`, the message does not expire.
+    /// Adds a message that belongs to no user. The parts of `content` are returned as one piece; the last part counts
+    /// as the payload. Without `expires_steady_ms`, the message does not expire.
     pub fn message(
         &mut self,
         ticket: Arc<Ticket>,
@@ -211,17 +211,32 @@ impl Draft {
         expires_steady_ms: Option<u64>,
         content: &[&[u8]],
     ) {
+        self.message_from("", ticket, destinations, expires_steady_ms, content);
+    }
+
+    /// Like [`message`](Self::message), for a message that a user has published. At the disk limit, the users with the
+    /// most bytes lose their messages first.
+    pub fn message_from(
+        &mut self,
+        user: &str,
+        ticket: Arc<Ticket>,
+        destinations: &Destinations,
+        expires_steady_ms: Option<u64>,
+        content: &[&[u8]],
+    ) {
         let expires_steady_ms = expires_steady_ms.unwrap_or(NEVER_STEADY_MS);
-        let content_len: usize = content.iter().map(|part| part.len()).sum();
-        let rows = if destinations.bytes.len() + content_len + 32 <= PART_BYTES {
-            self.memory.reserve(HEADER_BYTES + destinations.bytes.len() + content_len + 32);
+        let Destinations { count, bytes: places } = destinations;
+        let put_head = |out: &mut Vec<u8>| message::put_head(out, expires_steady_ms, user.as_bytes(), *count, places);
+        let len_max = user.len() + places.len() + content.iter().map(|part| part.len()).sum::<usize>() + 32;
+        let rows = if len_max <= PART_BYTES {
+            self.memory.reserve(HEADER_BYTES + len_max);
             record::begin(&mut self.memory, Kind::Message);
-            message::put_head(&mut self.memory, expires_steady_ms, destinations.count, &destinations.bytes);
+            put_head(&mut self.memory);
             content.iter().for_each(|part| self.memory.extend_from_slice(part));
             1
         } else {
-            let mut body = Vec::with_capacity(destinations.bytes.len() + content_len + 32);
-            message::put_head(&mut body, expires_steady_ms, destinations.count, &destinations.bytes);
+            let mut body = Vec::with_capacity(len_max);
+            put_head(&mut body);
             content.iter().for_each(|part| body.extend_from_slice(part));
             if body.len() <= PART_BYTES { self.whole(&body) } else { self.split(&body) }
         };

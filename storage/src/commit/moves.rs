@@ -84,8 +84,8 @@ impl Gathered {
         let mut bodies = Bodies::default();
         let held = self.gone.into_iter().filter(|(queue, position, _)| state.holds(*queue, *position));
         moves.ended.extend(held.map(|(queue, position, at)| Ended::one(queue, position, at)));
-        moves.ended.sort_by_key(|one| (one.queue, one.positions.start));
-        moves.ended.dedup_by_key(|one| (one.queue, one.positions.start));
+        moves.ended.sort_by_key(|ended| (ended.queue, ended.positions.first()));
+        moves.ended.dedup_by_key(|ended| (ended.queue, ended.positions.first()));
         Ended::written(&moves.ended).for_each(|written| bodies.add(&written));
         for ((queue, key), value) in &self.entries {
             let queue = *queue;

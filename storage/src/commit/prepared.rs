@@ -166,7 +166,7 @@ impl Prepared {
                 }
                 Change::AllGone { queue, positions, floor } => {
                     raise(&mut floors, *queue, *floor);
-                    gone.push(Ended::all(*queue, positions.clone()));
+                    gone.push(Ended { queue: *queue, positions: positions.clone(), at: Location::Nowhere });
                     continue;
                 }
                 Change::Lease { .. } if !change.is_wanted() => continue,
@@ -189,9 +189,9 @@ impl Prepared {
                 self.ended.push(Ended::all(queue, 0..position));
             }
         }
-        gone.retain(|one| state.queue(one.queue).is_some_and(|queue| queue.holds_any(&one.positions)));
-        gone.sort_by_key(|one| (one.queue, one.positions.start));
-        gone.dedup_by_key(|one| (one.queue, one.positions.clone()));
+        gone.retain(|ended| state.queue(ended.queue).is_some_and(|queue| queue.holds_any(&ended.positions)));
+        gone.sort_by_key(|ended| (ended.queue, ended.positions.first()));
+        gone.dedup_by(|a, b| a.queue == b.queue && a.positions == b.positions);
         Ended::written(&gone).for_each(|written| write(state, written));
         self.ended.append(&mut gone);
         for ((queue, position), tag) in leases {
@@ -245,7 +245,7 @@ impl Prepared {
             let _ = state.apply_all(body);
         }
         for Ended { queue, positions, at } in &self.moves.ended {
-            ledger.remove(*queue, positions.clone(), at.len());
+            ledger.remove(*queue, positions, at.len());
             if let Location::With(ticket) = at {
                 ticket.release_unwritten();
             }
@@ -259,7 +259,7 @@ impl Prepared {
     }
 
     fn release(&self, ledger: &mut Ledger) {
-        self.ended.iter().for_each(|one| ledger.remove(one.queue, one.positions.clone(), one.at.len()));
+        self.ended.iter().for_each(|ended| ledger.remove(ended.queue, &ended.positions, ended.at.len()));
         for ticket in &self.unreleased {
             ticket.release_unwritten(); // a message of a later group now has one destination less
         }

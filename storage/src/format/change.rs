@@ -11,9 +11,13 @@
 //! 6 gone    queue, first, n        removes n positions, starting with the first
 //! 7 lease   queue, position, tag   leases the message to a consumer, under this tag
 //! 8 reset                          drops all queues; the following changes rebuild the state
+//! 9 holes   queue, bitmap          removes the positions of a bitmap
+//! 10 bounds queue, first, end      notes between which positions the queue has records; only in snapshots
 //! ```
 
 use std::{ops::Range, sync::Arc};
+
+use primer_sets::Bitmap;
 
 use super::{
     ticket::Ticket,
@@ -57,27 +61,30 @@ impl Location {
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) queue: QueueId,
-    pub(crate) positions: Range<u64>,
+    pub(crate) positions: Bitmap,
     /// Location of a single message.
     pub(crate) at: Location,
 }
 
 impl Ended {
     pub(crate) const fn one(queue: QueueId, position: u64, at: Location) -> Self {
-        Self { queue, positions: position..position.saturating_add(1), at }
+        Self { queue, positions: Bitmap::run(position, 1), at }
     }
 
-    pub(crate) const fn all(queue: QueueId, positions: Range<u64>) -> Self {
-        Self { queue, positions, at: Location::Nowhere }
+    pub(crate) fn all(queue: QueueId, positions: Range<u64>) -> Self {
+        Self { queue, positions: positions.into(), at: Location::Nowhere }
     }
 
-    /// Returns the changes for positions in ascending order: one for each run.
+    /// Returns the changes for positions in ascending order: one for each run, and one for each bitmap with holes.
     pub(crate) fn written(ended: &[Self]) -> impl Iterator<Item = Written<'static>> {
-        let runs = ended.chunk_by(|a, b| a.queue == b.queue && a.positions.end == b.positions.start);
+        let is_continued = |a: &Bitmap, b: &Bitmap| a.end() == b.first() && !a.has_holes() && !b.has_holes();
+        let runs = ended.chunk_by(move |a, b| a.queue == b.queue && is_continued(&a.positions, &b.positions));
         runs.filter_map(|run| {
-            let first = run.first()?.positions.start;
-            let last = run.last()?;
-            Some(Written::Gone { queue: last.queue, first, count: last.positions.end - first })
+            let positions = match run {
+                [single] => single.positions.clone(),
+                _ => (run.first()?.positions.first()..run.last()?.positions.end()).into(),
+            };
+            Some(Written::Gone { queue: run.first()?.queue, positions })
         })
     }
 }
@@ -131,12 +138,12 @@ pub enum Change {
         /// Location of the message.
         at: Location,
     },
-    /// Removes written messages at consecutive positions from a queue.
+    /// Removes several written messages from a queue.
     AllGone {
         /// Queue of the messages.
         queue: QueueId,
         /// Positions of the messages in the queue.
-        positions: Range<u64>,
+        positions: Bitmap,
         /// Position below which all messages are removed as well.
         floor: u64,
     },
@@ -218,22 +225,24 @@ impl Change {
             Self::Define { name, .. } => name.len(),
             Self::Put { key, value, .. } | Self::PutLater { key, value, .. } => key.len() + value.len(),
             Self::Remove { key, .. } => key.len(),
-            Self::Drop(_) | Self::Gone { .. } | Self::AllGone { .. } | Self::Lease { .. } => 0,
+            Self::AllGone { positions, .. } => positions.heap_bytes(),
+            Self::Drop(_) | Self::Gone { .. } | Self::Lease { .. } => 0,
         };
         own + 16
     }
 }
 
 /// A change in its encoded form.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Written<'a> {
     Define { queue: QueueId, name: &'a [u8] },
     Drop { queue: QueueId },
     Put { queue: QueueId, key: &'a [u8], value: &'a [u8] },
     Remove { queue: QueueId, key: &'a [u8] },
     Floor { queue: QueueId, position: u64 },
-    Gone { queue: QueueId, first: u64, count: u64 },
+    Gone { queue: QueueId, positions: Bitmap },
     Lease { queue: QueueId, position: u64, tag: u16 },
+    Bounds { queue: QueueId, positions: Range<u64> },
     Reset,
 }
 
@@ -245,8 +254,9 @@ impl<'a> Written<'a> {
             Self::Put { queue, .. } => (3, queue),
             Self::Remove { queue, .. } => (4, queue),
             Self::Floor { queue, .. } => (5, queue),
-            Self::Gone { queue, .. } => (6, queue),
+            Self::Gone { queue, positions } => (if positions.has_holes() { 9 } else { 6 }, queue),
             Self::Lease { queue, .. } => (7, queue),
+            Self::Bounds { queue, .. } => (10, queue),
             Self::Reset => return out.push(RESET),
         };
         out.push(code);
@@ -260,9 +270,14 @@ impl<'a> Written<'a> {
             }
             Self::Remove { key, .. } => varint::put_bytes(out, key),
             Self::Floor { position, .. } => varint::put(out, *position),
-            Self::Gone { first, count, .. } => {
-                varint::put(out, *first);
-                varint::put(out, *count);
+            Self::Gone { positions, .. } if positions.has_holes() => varint::put_bitmap(out, positions),
+            Self::Gone { positions, .. } => {
+                varint::put(out, positions.first());
+                varint::put(out, positions.len());
+            }
+            Self::Bounds { positions, .. } => {
+                varint::put(out, positions.start);
+                varint::put(out, positions.end);
             }
             Self::Lease { position, tag, .. } => {
                 varint::put(out, *position);
@@ -283,7 +298,9 @@ impl<'a> Written<'a> {
             3 => Self::Put { queue, key: reader.bytes()?, value: reader.bytes()? },
             4 => Self::Remove { queue, key: reader.bytes()? },
             5 => Self::Floor { queue, position: reader.number()? },
-            6 => Self::Gone { queue, first: reader.number()?, count: reader.number()? },
+            6 => Self::Gone { queue, positions: Bitmap::from_parts(reader.number()?, reader.number()?, &[])? },
+            9 => Self::Gone { queue, positions: reader.bitmap()? },
+            10 => Self::Bounds { queue, positions: reader.number()?..reader.number()? },
             7 => {
                 let position = reader.number()?;
                 Self::Lease { queue, position, tag: u16::try_from(reader.number()?).ok()? }
@@ -306,8 +323,10 @@ mod tests {
             Written::Put { queue, key: b"k", value: b"" },
             Written::Remove { queue, key: b"k" },
             Written::Floor { queue, position: u64::MAX },
-            Written::Gone { queue, first: 7, count: 1 },
+            Written::Gone { queue, positions: Bitmap::run(7, 1) },
+            Written::Gone { queue, positions: Bitmap::from_parts(0, 3, &5_u64.to_le_bytes()).expect("valid") },
             Written::Lease { queue, position: 7, tag: 65_535 },
+            Written::Bounds { queue, positions: 7..300 },
             Written::Reset,
         ];
         let mut bytes = Vec::new();

@@ -20,8 +20,9 @@ pub(crate) fn row_cost(len: usize) -> u64 {
     cost as u64
 }
 
-/// Returns the bytes of a file that a record of `len` bytes takes.
-pub(crate) fn record_cost(len: u32) -> u64 {
+/// Returns the bytes of a file that a record of `len` bytes takes, unless it is compressed.
+#[must_use]
+pub fn record_cost(len: u32) -> u64 {
     let longest = HEADER_BYTES + PART_BYTES;
     let full = len as usize / longest;
     let rest = len as usize % longest;

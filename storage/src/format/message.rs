@@ -1,8 +1,9 @@
 //! Encoding of a message in the body of its record.
 //!
 //! ```text
-//! u8      flags: 1 = an expiry follows
+//! u8      flags: 1 = an expiry follows, 2 = a user follows
 //! LEB128  expiry in steady milliseconds
+//! bytes   name of the user who published the message, after its length
 //! LEB128  number of destinations, then for each: queue, position, note (bytes after their length)
 //! ...     content, to the end
 //! ```
@@ -21,6 +22,7 @@ use super::{
 pub(crate) const NEVER_STEADY_MS: u64 = u64::MAX;
 
 const EXPIRES: u8 = 1;
+const HAS_USER: u8 = 2;
 
 /// One destination of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +45,8 @@ pub struct Stored<'a> {
     pub len: u32,
     /// Expiry in steady milliseconds; `None` if the message does not expire.
     pub expires_steady_ms: Option<u64>,
+    /// Name of the user who published the message; empty if there is none.
+    pub user: &'a [u8],
     /// The note of this destination.
     pub note: &'a [u8],
     /// Content of the message.
@@ -76,10 +80,16 @@ impl Record<'_> {
         let Some((expires_steady_ms, content)) = split(&self.body, |_| {}) else { return false };
         let expires_steady_ms = (expires_steady_ms != NEVER_STEADY_MS).then_some(expires_steady_ms);
         let len = self.len();
+        let user = self.user();
         split(&self.body, |Destination { queue, position, note }| {
-            visit(Stored { queue, position, sequence: self.sequence, len, expires_steady_ms, note, content });
+            visit(Stored { queue, position, sequence: self.sequence, len, expires_steady_ms, user, note, content });
         });
         true
+    }
+
+    /// Returns the name of the user who published the message; empty if there is none.
+    pub(crate) fn user(&self) -> &[u8] {
+        user_of(&self.body)
     }
 
     pub(crate) fn into_owned(self) -> Record<'static> {
@@ -123,22 +133,35 @@ pub(crate) fn put_destination(out: &mut Vec<u8>, destination: &Destination<'_>) 
 }
 
 /// Appends the part of the body before the content.
-pub(crate) fn put_head(out: &mut Vec<u8>, expires_steady_ms: u64, count: u32, destinations: &[u8]) {
-    if expires_steady_ms == NEVER_STEADY_MS {
-        out.push(0);
-    } else {
-        out.push(EXPIRES);
+pub(crate) fn put_head(out: &mut Vec<u8>, expires_steady_ms: u64, user: &[u8], count: u32, destinations: &[u8]) {
+    let expires = expires_steady_ms != NEVER_STEADY_MS;
+    out.push(if expires { EXPIRES } else { 0 } | if user.is_empty() { 0 } else { HAS_USER });
+    if expires {
         varint::put(out, expires_steady_ms);
+    }
+    if !user.is_empty() {
+        varint::put_bytes(out, user);
     }
     varint::put(out, u64::from(count));
     out.extend_from_slice(destinations);
 }
 
+/// Returns the user name in a body; empty if there is none.
+pub(crate) fn user_of(body: &[u8]) -> &[u8] {
+    read_head(&mut VarintReader::new(body)).map_or(&[], |(_, user)| user)
+}
+
+/// Reads the expiry and the user.
+fn read_head<'a>(reader: &mut VarintReader<'a>) -> Option<(u64, &'a [u8])> {
+    let flags = reader.byte()?;
+    let expires_steady_ms = if flags & EXPIRES == 0 { NEVER_STEADY_MS } else { reader.number()? };
+    Some((expires_steady_ms, if flags & HAS_USER == 0 { &[] } else { reader.bytes()? }))
+}
+
 /// Passes the destinations of a body to `take`. Returns the expiry and the content, or `None` for a malformed body.
 pub(crate) fn split<'a>(bytes: &'a [u8], mut take: impl FnMut(Destination<'a>)) -> Option<(u64, &'a [u8])> {
     let mut reader = VarintReader::new(bytes);
-    let flags = reader.byte()?;
-    let expires_steady_ms = if flags & EXPIRES == 0 { NEVER_STEADY_MS } else { reader.number()? };
+    let (expires_steady_ms, _) = read_head(&mut reader)?;
     for _ in 0..reader.number()? {
         let queue = QueueId(reader.small()?);
         take(Destination { queue, position: reader.number()?, note: reader.bytes()? });

@@ -1,5 +1,7 @@
 //! Encoding of numbers and bytes in all row bodies: unsigned LEB128, and bytes after their length.
 
+use primer_sets::Bitmap;
+
 /// Appends a number with seven bits per byte, the lowest bits first.
 pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
@@ -69,6 +71,21 @@ impl<'a> VarintReader<'a> {
         let (taken, rest) = self.rest.split_at_checked(len)?;
         self.rest = rest;
         Some(taken)
+    }
+}
+
+/// Appends a bitmap that is not empty: its first number, its width, and its bits after their length.
+pub(crate) fn put_bitmap(out: &mut Vec<u8>, bitmap: &Bitmap) {
+    let (first, width, bits) = bitmap.to_parts();
+    put(out, first);
+    put(out, width);
+    put_bytes(out, &bits);
+}
+
+impl VarintReader<'_> {
+    /// Reads what [`put_bitmap`] has written.
+    pub(crate) fn bitmap(&mut self) -> Option<Bitmap> {
+        Bitmap::from_parts(self.number()?, self.number()?, self.bytes()?)
     }
 }
 

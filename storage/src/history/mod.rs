@@ -13,9 +13,11 @@ mod tests;
 
 use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
 
+use primer_sets::RangeSet;
+
 use self::file::{Header, UNSYNCED_BYTES_MAX};
 pub use self::{borrowed::BorrowedDisk, memory::MemoryDisk};
-use crate::{disk::Disk, limits::LABEL_BYTES_MAX, state::intervals::Intervals};
+use crate::{disk::Disk, limits::LABEL_BYTES_MAX};
 
 /// Consecutive records, which are compressed and read together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -206,8 +208,8 @@ impl History {
 
     /// Returns the offsets of all records.
     #[must_use]
-    pub fn held(&self) -> Intervals {
-        let mut held = Intervals::default();
+    pub fn held(&self) -> RangeSet {
+        let mut held = RangeSet::default();
         for run in self.files.values().flat_map(|file| file.blocks.chunk_by(|a, b| a.end == b.first)) {
             if let Some((first, last)) = run.first().zip(run.last()) {
                 held.insert(first.first, last.end.saturating_sub(1));

@@ -15,6 +15,8 @@ pub(crate) mod sources;
 
 use std::{collections::BTreeMap, io, iter::Peekable, sync::Arc};
 
+use primer_sets::RangeSet;
+
 use self::{
     rebuild::rebuild,
     rescue::Rescue,
@@ -27,7 +29,9 @@ use crate::{
         identity::{self, Identity},
         journal::{self, Replayed, RowMap},
         manifest::{self, Manifest},
-        mirror, reserve,
+        mirror,
+        queue_index::Indexes,
+        reserve,
         run::ScanItem,
         salvage::Salvaged,
         segment::{self, About, Opener, Rows, Segment},
@@ -36,7 +40,10 @@ use crate::{
     format::{block::Weight, cost::row_cost, record::Kind},
     limits::{ACTIVE_CACHE_BYTES, OPEN_RETRIES, QUEUE_GAP, SEQUENCE_GAP},
     options::Options,
-    state::{StoreState, ledger::Ledger},
+    state::{
+        StoreState,
+        ledger::{Ledger, Positions},
+    },
     stats::Stats,
 };
 
@@ -99,6 +106,9 @@ pub struct Report {
     pub messages: u64,
     /// Number of damaged rows.
     pub damaged: u64,
+    /// Messages whose records were lost to damage. After a crash, the last ones of a queue leave no trace if they were
+    /// in the newest file.
+    pub lost: Positions,
     /// Files that did not open and were set aside.
     pub set_aside: Vec<SetAside>,
     /// Number of remaining files that earlier starts have set aside.
@@ -112,6 +122,12 @@ pub struct Report {
 }
 
 impl Report {
+    /// Returns the number of lost messages, counted once for each queue, or the number of damaged rows if that is higher.
+    #[must_use]
+    pub fn messages_lost(&self) -> u64 {
+        self.lost.values().map(RangeSet::len).sum::<u64>().max(self.damaged)
+    }
+
     /// Returns the number of files with possible losses: files that were set aside or are missing.
     #[must_use]
     pub fn files_damaged(&self) -> u64 {
@@ -141,6 +157,8 @@ pub(crate) struct Recovered {
     pub(crate) suspects: BTreeMap<u64, u64>,
     /// Segments that were not read, because they have a summary.
     pub(crate) summaries: BTreeMap<u64, Head>,
+    /// Index of the newest segment.
+    pub(crate) indexes: Indexes,
 }
 
 /// Result of the recovery before any message is visited.
@@ -203,9 +221,8 @@ pub(crate) fn gather(
     if known.is_none() {
         identity::write(&**disk, opener.salt).map_err(|error| OpenError::Unwritable(error.to_string()))?;
     }
-    let listed = Manifest::read(&**disk, opener.salt);
-    let (manifest, listed) =
-        listed.map_err(|source| OpenError::Unreadable { file: manifest::NAME.to_owned(), source })?;
+    let unreadable = |source| OpenError::Unreadable { file: manifest::NAME.to_owned(), source };
+    let (manifest, listed) = Manifest::read(&**disk, opener.salt).map_err(unreadable)?;
     let left_aside = names.iter().filter(|name| name.contains(ASIDE)).count() as u64;
     let mut report = Report { missing: missing(&listed.numbers, &names), left_aside, ..Report::default() };
     let last = last_of(&opened, &refused);
@@ -255,6 +272,7 @@ pub(crate) fn gather(
         fresh_weight: Weight::default(),
         suspects: BTreeMap::new(),
         summaries,
+        indexes: Indexes::default(),
     };
     let newest = numbers.last().max(listed.numbers.last()).copied().unwrap_or(0);
     if needs_fresh {
@@ -465,13 +483,18 @@ impl Recovered {
         self.ledger.checkpointed(self.journal_from());
         let mut cursors = Cursor::all(&self.ledger, &self.summaries, &self.tail, self.journal_from());
         let files = StoppedFiles { opener: &self.opener, segments: &self.segments };
-        let show = Visitor::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
+        let newest = self.ledger.segments().last().unwrap_or(0);
+        let mut show = Visitor::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
+        show.index = Some((newest, self.indexes.building(newest)));
         self.suspects = show.all(&mut cursors, &files, self.opener.seal())?;
         for (number, head) in &self.summaries {
             self.ledger.weigh(*number, head.weight);
             self.ledger.recount(*number, head.live);
         }
         self.report.messages = self.ledger.total().records;
+        if self.report.files_damaged() > 0 || self.report.damaged > 0 {
+            self.report.lost = self.state.lost(&self.ledger);
+        }
         cursors.iter().for_each(|cursor| self.ledger.weigh(cursor.number, cursor.weight));
         let of_newest = cursors.iter().filter(|cursor| Some(cursor.number) == self.ledger.segments().last());
         self.active_bytes = of_newest.map(|cursor| cursor.weight.file_bytes).sum();

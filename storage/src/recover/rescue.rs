@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, iter::Peekable, ops::ControlFlow, sync::Arc};
 
+use primer_sets::RangeSet;
+
 use crate::{
     files::{
         salvage::{self, Salvaged, SortedRows},
@@ -9,7 +11,7 @@ use crate::{
     },
     format::{cost::row_cost, message::chunk_count},
     limits::CLEAN_BYTES,
-    state::{StoreState, intervals::Intervals, is_wanted},
+    state::{StoreState, is_wanted},
 };
 
 /// Whole records for one commit.
@@ -27,7 +29,7 @@ pub(crate) struct Rescue<'f> {
     /// Segments that have opened.
     sound: Vec<Arc<Segment>>,
     /// Rows that cleaning has moved to these; `None` until a record is found.
-    kept: Option<Intervals>,
+    kept: Option<RangeSet>,
 }
 
 impl<'f> Rescue<'f> {
@@ -78,8 +80,8 @@ impl Iterator for Rescue<'_> {
     }
 }
 
-fn kept_rows(segments: &[Arc<Segment>]) -> Intervals {
-    let mut kept = Intervals::default();
+fn kept_rows(segments: &[Arc<Segment>]) -> RangeSet {
+    let mut kept = RangeSet::default();
     for segment in segments {
         // After an error, a record is only saved once more.
         let _ = segment.scan_all(Part::Kept, ALL, |sequence, row| {

@@ -9,10 +9,13 @@ use std::{
     ops::{ControlFlow, Range},
 };
 
+use primer_sets::Lane;
+
 use super::{OpenError, Report};
 use crate::{
     files::{
         journal::RowMap,
+        queue_index::IndexBuilder,
         run::{Run, ScanItem},
         segment::{Part, Segment, SegmentError},
         summary::{Entry, Head},
@@ -138,6 +141,8 @@ pub(crate) struct Visitor<'s> {
     state: &'s StoreState,
     /// `None` for an image, which only reads.
     ledger: Option<&'s mut Ledger>,
+    /// Segment whose records are indexed, and its index.
+    pub(crate) index: Option<(u64, &'s mut IndexBuilder)>,
     report: &'s mut Report,
     visit: &'s mut dyn FnMut(&StoreState, ScanItem<'_>),
     /// Number of damaged rows, by segment.
@@ -160,7 +165,18 @@ impl<'s> Visitor<'s> {
     ) -> Self {
         let assembler = Assembler::default();
         let in_runs = Positions::new();
-        Self { state, ledger, report, visit, damaged: BTreeMap::new(), assembler, home: 0, in_runs, held: Vec::new() }
+        Self {
+            state,
+            ledger,
+            index: None,
+            report,
+            visit,
+            damaged: BTreeMap::new(),
+            assembler,
+            home: 0,
+            in_runs,
+            held: Vec::new(),
+        }
     }
 
     /// Shows all messages in commit order. Returns the number of damaged rows by segment.
@@ -182,6 +198,7 @@ impl<'s> Visitor<'s> {
                 if let Some(entry) = cursor.entries.pop_front() {
                     match entry {
                         Entry::Run(run) => self.run(number, &run),
+                        Entry::MessageIds(queue, lane) => self.message_ids(queue, &lane),
                         Entry::Record(record) if Some(record.sequence) <= last => {}
                         Entry::Record(record) => {
                             self.record(number, &record);
@@ -241,6 +258,9 @@ impl<'s> Visitor<'s> {
             *self.damaged.entry(number).or_default() += 1;
         }
         self.report.messages += u64::from(!self.held.is_empty());
+        if let Some((_, index)) = self.index.as_mut().filter(|(indexed, _)| *indexed == number) {
+            index.add(record.sequence, record.len().into(), &self.held);
+        }
         if let Some(ledger) = &mut self.ledger {
             // Of two records for one position, the owner takes the first.
             self.held.retain(|(queue, position)| !ledger.has(*queue, *position));
@@ -248,18 +268,24 @@ impl<'s> Visitor<'s> {
         }
     }
 
-    /// Shows the parts of a run that are still held and were not shown before, and counts them in the ledger.
+    /// Shows the messages of a run that are still held and were not shown before, and counts them in the ledger.
     fn run(&mut self, number: u64, run: &Run) {
         let Some((ledger, queue)) = self.ledger.as_mut().zip(self.state.queue(run.queue)) else { return };
-        let Range { start: mut first, end } = run.positions();
-        while first < end {
-            let part = run.part(first..end.min(queue.alike_until(first)).min(ledger.alike_until(run.queue, first)));
-            if queue.holds(first) && !ledger.has(run.queue, first) {
-                (self.visit)(self.state, ScanItem::Run(part));
-                ledger.write_all(number, run.queue, part.positions(), part.len.into());
-                self.in_runs.entry(run.queue).or_default().insert(first, part.positions().end - 1);
-            }
-            first = part.positions().end;
+        let positions = ledger.unknown_among(run.queue, queue.held_among(&run.positions));
+        if positions.is_empty() {
+            return;
+        }
+        let part = run.part(positions);
+        (self.visit)(self.state, ScanItem::Run(&part));
+        self.in_runs.entry(run.queue).or_default().insert_bitmap(0, &part.positions);
+        ledger.write_all(number, part.sequence, run.queue, part.positions, part.len.into());
+    }
+
+    /// Shows the IDs of the messages that are still held.
+    fn message_ids(&mut self, id: QueueId, lane: &Lane<(u64, u64)>) {
+        let Some(queue) = self.state.queue(id) else { return };
+        if let Some(held) = lane.with_keys(&queue.held_among(lane.keys())) {
+            (self.visit)(self.state, ScanItem::MessageIds(id, &held));
         }
     }
 }

@@ -2,12 +2,13 @@
 //! (docs/design/storage.md#long-backlogs).
 //!
 //! A record is live while the [state](crate::StoreState) holds one of its destinations. The ledger follows the same
-//! changes as the state, and keeps consecutive positions as one *extent*. Its memory therefore does not grow with a
-//! backlog, and a queue can give up any number of messages in one step.
+//! changes as the state, and keeps nearby positions as one *extent*. A backlog therefore takes at most a bit for each
+//! position, and a queue can give up any number of messages in one step.
 
 use std::{collections::BTreeMap, ops::Range};
 
-use super::intervals::Intervals;
+use primer_sets::{Bitmap, RangeSet};
+
 use crate::format::{
     block::Weight,
     change::QueueId,
@@ -18,7 +19,7 @@ use crate::format::{
 const JOURNAL: u64 = u64::MAX;
 
 /// Positions of messages, by queue.
-pub type Positions = BTreeMap<QueueId, Intervals>;
+pub type Positions = BTreeMap<QueueId, RangeSet>;
 
 /// Number and bytes of records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,7 +31,7 @@ pub(crate) struct Live {
 /// Ledger of the live records in all segments.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// Extents by their queues and first positions. They do not overlap.
+    /// Extents by their queues and first positions. Their bounds do not overlap.
     extents: BTreeMap<(QueueId, u64), Extent>,
     /// All segments, by number.
     segments: BTreeMap<u64, Segment>,
@@ -42,15 +43,41 @@ pub(crate) struct Ledger {
     journaled: BTreeMap<QueueId, u64>,
 }
 
-/// Consecutive positions of a queue whose records are in one place.
-#[derive(Debug, Clone, Copy)]
-struct Extent {
-    /// Position after the last one.
-    end: u64,
+/// Positions of a queue whose records are in one place.
+#[derive(Debug, Clone)]
+pub(crate) struct Extent {
+    pub(crate) positions: Bitmap,
     /// Number of the segment, or [`JOURNAL`].
-    place: u64,
-    /// Length of the records together.
+    pub(crate) place: u64,
+    /// Lowest sequence number of the records that the extent has had. It orders extents by age.
+    pub(crate) sequence: u64,
+    /// Total length of the records.
     bytes: u64,
+}
+
+impl Extent {
+    /// Returns the records at some of the positions. They count with the mean length.
+    fn part(&self, positions: Bitmap) -> Self {
+        Self { bytes: scaled(self.bytes, positions.len(), self.positions.len()), positions, ..*self }
+    }
+
+    /// Removes and returns the records from a position on.
+    fn split_off(&mut self, from: u64) -> Self {
+        let top = self.part(self.positions.slice(from..u64::MAX));
+        self.positions = self.positions.slice(0..from);
+        self.bytes -= top.bytes;
+        top
+    }
+
+    fn can_add(&self, other: &Self) -> bool {
+        self.place == other.place && self.positions.is_near(&other.positions)
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.positions.add(&other.positions);
+        self.sequence = self.sequence.min(other.sequence);
+        self.bytes += other.bytes;
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -129,8 +156,8 @@ impl Ledger {
         for (queue, lowest) in std::mem::take(&mut self.journaled) {
             let later = (queue, lowest)..=(queue, u64::MAX);
             let moving: Vec<_> = self.extents.extract_if(later, |_, extent| extent.place == JOURNAL).collect();
-            for ((_, first), extent) in moving {
-                self.insert(queue, first, Extent { place: number, ..extent });
+            for (_, extent) in moving {
+                self.insert(queue, Extent { place: number, ..extent });
             }
         }
     }
@@ -152,9 +179,9 @@ impl Ledger {
             self.journal.weight += Weight { row_bytes: len.into(), file_bytes: record_cost(len) };
         }
         for (queue, position) in held.iter().copied() {
-            let positions = position..position.saturating_add(1);
-            self.remove(queue, positions.clone(), Some(len));
-            self.insert(queue, position, Extent { end: positions.end, place, bytes: len.into() });
+            let positions = Bitmap::run(position, 1);
+            self.remove(queue, &positions, Some(len));
+            self.insert(queue, Extent { positions, place, sequence, bytes: len.into() });
             if is_journaled {
                 let lowest = self.journaled.entry(queue).or_insert(position);
                 *lowest = position.min(*lowest);
@@ -164,34 +191,36 @@ impl Ledger {
         self.tally(place).into_iter().for_each(|tally| tally.ceiling.add(Live::of_record(len)));
     }
 
-    /// Counts the records of a segment at free positions of a queue. `bytes` is their length together.
-    pub(crate) fn write_all(&mut self, number: u64, queue: QueueId, positions: Range<u64>, bytes: u64) {
-        let live = Live { records: positions.end - positions.start, bytes };
+    /// Counts the records of a segment at free positions of a queue. `bytes` is their total length.
+    pub(crate) fn write_all(&mut self, number: u64, sequence: u64, queue: QueueId, positions: Bitmap, bytes: u64) {
+        let live = Live { records: positions.len(), bytes };
         let Some(tally) = self.tally(number) else { return };
         tally.held.add(live);
         tally.ceiling.add(live);
-        self.insert(queue, positions.start, Extent { end: positions.end, place: number, bytes });
+        self.insert(queue, Extent { positions, place: number, sequence, bytes });
     }
 
     /// Removes positions that a queue no longer holds. `len` is the length of the record at a single position, if
     /// known. Other records count with the mean length of their extent.
-    pub(crate) fn remove(&mut self, queue: QueueId, positions: Range<u64>, len: Option<u32>) {
-        while let Some((first, extent)) = self.last_overlapping(queue, &positions) {
-            let from = first.max(positions.start);
-            let to = extent.end.min(positions.end);
-            let bytes_of = |count: u64| scaled(extent.bytes, count, extent.end - first);
-            let before = Extent { end: from, bytes: bytes_of(from - first), ..extent };
-            let after = Extent { bytes: bytes_of(extent.end - to), ..extent };
-            self.extents.remove(&(queue, first));
-            if first < from {
-                self.extents.insert((queue, first), before);
+    pub(crate) fn remove(&mut self, queue: QueueId, positions: &Bitmap, len: Option<u32>) {
+        let mut end = positions.end();
+        while let Some(first) = self.last_overlapping(queue, positions.first()..end).map(|it| it.positions.first()) {
+            let extent = self.extents.remove(&(queue, first)).expect("the extent was just found");
+            end = first;
+            let gone = extent.positions.intersection(positions);
+            // A wide extent cannot have holes, so only the part between the outermost removals gets them.
+            let mut between = extent.positions.slice(gone.first()..gone.end());
+            between.subtract(&gone);
+            let rest = [extent.positions.slice(0..gone.first()), between, extent.positions.slice(gone.end()..u64::MAX)];
+            let mut bytes = extent.bytes;
+            for part in rest.into_iter().filter(|part| !part.is_empty()).map(|part| extent.part(part)) {
+                bytes -= part.bytes;
+                self.insert(queue, part);
             }
-            if to < extent.end {
-                self.extents.insert((queue, to), after);
+            if !gone.is_empty() {
+                let gone = Live { records: gone.len(), bytes: len.map_or(bytes, u64::from) };
+                self.tally(extent.place).into_iter().for_each(|tally| tally.discount(gone));
             }
-            let bytes = len.map_or(extent.bytes - before.bytes - after.bytes, u64::from);
-            let gone = Live { records: to - from, bytes };
-            self.tally(extent.place).into_iter().for_each(|tally| tally.discount(gone));
         }
     }
 
@@ -204,32 +233,50 @@ impl Ledger {
 
     /// Returns true if the record at a position of a queue is known.
     pub(crate) fn has(&self, queue: QueueId, position: u64) -> bool {
-        self.last_overlapping(queue, &(position..position.saturating_add(1))).is_some()
+        self.extent_of(queue, position).is_some()
     }
 
-    /// Returns the end of the positions from `first` on whose records are all known, or all unknown.
-    pub(crate) fn alike_until(&self, queue: QueueId, first: u64) -> u64 {
-        match self.last_overlapping(queue, &(first..first.saturating_add(1))) {
-            Some((_, extent)) => extent.end,
-            None => {
-                self.extents.range((queue, first)..(queue, u64::MAX)).next().map_or(u64::MAX, |((_, next), _)| *next)
-            }
+    /// Returns the positions whose records are not known.
+    pub(crate) fn unknown_among(&self, queue: QueueId, mut positions: Bitmap) -> Bitmap {
+        let end = positions.end();
+        for extent in self.extents_from(queue, positions.first()).take_while(|extent| extent.positions.first() < end) {
+            positions.subtract(&extent.positions);
         }
+        positions
     }
 
     /// Returns true if the record at a position of a queue is in this segment.
     pub(crate) fn is_in(&self, number: u64, queue: QueueId, position: u64) -> bool {
-        let found = self.last_overlapping(queue, &(position..position.saturating_add(1)));
-        found.is_some_and(|(_, extent)| extent.place == number)
+        self.extent_of(queue, position).is_some_and(|extent| extent.place == number)
+    }
+
+    /// Returns the extents of a queue that have positions at or after `from`, in ascending order.
+    pub(crate) fn extents_from(&self, queue: QueueId, from: u64) -> impl Iterator<Item = &Extent> {
+        let begun = self.last_overlapping(queue, from..from.saturating_add(1));
+        let first = begun.map_or(from, |extent| extent.positions.first());
+        self.extents.range((queue, first)..=(queue, u64::MAX)).map(|(_, extent)| extent)
+    }
+
+    /// Returns the range from the lowest to the highest position of a queue, or `None` if the queue has no records.
+    pub(crate) fn bounds(&self, queue: QueueId) -> Option<Range<u64>> {
+        let first = self.extents_from(queue, 0).next()?.positions.first();
+        Some(first..self.last_overlapping(queue, first..u64::MAX)?.positions.end())
     }
 
     /// Returns the positions whose records are in a segment.
     pub(crate) fn positions_in(&self, number: u64) -> Positions {
         let mut positions = Positions::new();
-        for ((queue, first), extent) in self.extents.iter().filter(|(_, extent)| extent.place == number) {
-            positions.entry(*queue).or_default().insert(*first, extent.end - 1);
+        for ((queue, _), extent) in self.extents.iter().filter(|(_, extent)| extent.place == number) {
+            positions.entry(*queue).or_default().insert_bitmap(0, &extent.positions);
         }
         positions
+    }
+
+    /// Returns the total length of the records that each queue holds.
+    pub(crate) fn bytes_by_queue(&self) -> BTreeMap<QueueId, u64> {
+        let mut totals = BTreeMap::new();
+        self.extents.iter().for_each(|((queue, _), extent)| *totals.entry(*queue).or_default() += extent.bytes);
+        totals
     }
 
     /// Returns the most bytes that the journal's live records take in a segment.
@@ -287,25 +334,54 @@ impl Ledger {
         total
     }
 
-    /// Adds free positions, and joins them with their neighbours in the same place.
-    fn insert(&mut self, queue: QueueId, first: u64, mut extent: Extent) {
-        if let Some(next) = self.extents.get(&(queue, extent.end)).filter(|next| next.place == extent.place).copied() {
-            self.extents.remove(&(queue, extent.end));
-            extent.end = next.end;
-            extent.bytes += next.bytes;
+    /// Adds free positions, and joins them with their neighbors in the same place.
+    fn insert(&mut self, queue: QueueId, mut extent: Extent) {
+        // From the top down, the positions go between other extents, or into their holes.
+        while let Some(last) = self.last_overlapping(queue, extent.positions.first()..extent.positions.end()) {
+            let key = (queue, last.positions.first());
+            if last.positions.last() < extent.positions.last() {
+                let top = extent.split_off(last.positions.end());
+                self.insert_apart(queue, top);
+                continue;
+            }
+            let mut other = self.extents.remove(&key).expect("the extent was just found");
+            if other.place == extent.place {
+                // The runs of different priorities fill each other's holes at startup.
+                other.add(&extent.split_off(other.positions.first()));
+                self.insert_apart(queue, other);
+            } else {
+                let top = other.split_off(extent.positions.end());
+                let parts = [other, top].into_iter().filter(|part| !part.positions.is_empty());
+                self.extents.extend(parts.map(|part| ((queue, part.positions.first()), part)));
+            }
+        }
+        if !extent.positions.is_empty() {
+            self.insert_apart(queue, extent);
+        }
+    }
+
+    /// Adds an extent whose bounds overlap no other.
+    fn insert_apart(&mut self, queue: QueueId, mut extent: Extent) {
+        let first = extent.positions.first();
+        let next = self.extents.range((queue, first)..=(queue, u64::MAX)).next();
+        if let Some(key) = next.filter(|(_, next)| extent.can_add(next)).map(|(key, _)| *key) {
+            extent.add(&self.extents.remove(&key).expect("the extent was just found"));
         }
         match self.extents.range_mut((queue, 0)..(queue, first)).next_back() {
-            Some((_, before)) if before.end == first && before.place == extent.place => {
-                before.end = extent.end;
-                before.bytes += extent.bytes;
-            }
+            Some((_, before)) if before.can_add(&extent) => before.add(&extent),
             _ => drop(self.extents.insert((queue, first), extent)),
         }
     }
 
-    fn last_overlapping(&self, queue: QueueId, positions: &Range<u64>) -> Option<(u64, Extent)> {
-        let ((_, first), extent) = self.extents.range((queue, 0)..(queue, positions.end)).next_back()?;
-        (extent.end > positions.start && !positions.is_empty()).then_some((*first, *extent))
+    fn extent_of(&self, queue: QueueId, position: u64) -> Option<&Extent> {
+        let found = self.last_overlapping(queue, position..position.saturating_add(1));
+        found.filter(|extent| extent.positions.contains(position))
+    }
+
+    /// Returns the last extent whose bounds overlap a range.
+    fn last_overlapping(&self, queue: QueueId, range: Range<u64>) -> Option<&Extent> {
+        let (_, extent) = self.extents.range((queue, 0)..(queue, range.end)).next_back()?;
+        (extent.positions.end() > range.start && !range.is_empty()).then_some(extent)
     }
 
     fn tally(&mut self, place: u64) -> Option<&mut Tally> {
@@ -342,9 +418,9 @@ mod tests {
         let mut ledger = with_segments(1);
         ledger.write(1, 5, 100, &[(A, 0), (B, 7)]);
         assert_eq!(ledger.live(1), Live { records: 1, bytes: 100 });
-        ledger.remove(A, 0..1, Some(100));
+        ledger.remove(A, &(0..1).into(), Some(100));
         assert_eq!(ledger.live(1), Live { records: 1, bytes: 100 });
-        ledger.remove(B, 0..u64::MAX, None);
+        ledger.remove(B, &(0..u64::MAX).into(), None);
         assert_eq!(ledger.live(1), Live::default());
     }
 
@@ -358,8 +434,26 @@ mod tests {
             ledger.write(2, 100 + position, 10, &[(A, position ^ 1)]);
         }
         assert_eq!(ledger.extents.len(), 2, "one in the segment, and one in the journal");
-        ledger.remove(A, 0..900, None);
+        ledger.remove(A, &(0..900).into(), None);
         assert_eq!(ledger.live(2), Live { records: 100, bytes: 1_000 });
+    }
+
+    /// Regression: startup took 90 MB for four million messages with two priorities.
+    #[test]
+    fn interleaved_runs_join_into_one_extent() {
+        let mut ledger = with_segments(1);
+        let mut runs: Vec<Bitmap> = Vec::new();
+        for is_urgent in [false, true] {
+            let positions: Vec<u64> = (0..50_000).filter(|position| (position % 20 == 5) == is_urgent).collect();
+            for some in positions.chunks(200) {
+                let mut run = Bitmap::default();
+                some.iter().for_each(|position| run.add(&Bitmap::run(*position, 1)));
+                runs.push(run);
+            }
+        }
+        runs.sort_by_key(Bitmap::first);
+        runs.into_iter().for_each(|run| ledger.write_all(1, 0, A, run.clone(), 10 * run.len()));
+        assert_eq!((ledger.extents.len(), ledger.live(1)), (1, Live { records: 50_000, bytes: 500_000 }));
     }
 
     #[test]
@@ -379,7 +473,7 @@ mod tests {
         ledger.write(1, 5, 10, &[(A, 0)]);
         ledger.write(2, 150, 10, &[(A, 1)]);
         ledger.remove_segment(2);
-        ledger.remove(A, 1..2, Some(10));
+        ledger.remove(A, &(1..2).into(), Some(10));
         assert_eq!(ledger.live(1), Live { records: 1, bytes: 10 });
     }
 
@@ -394,7 +488,7 @@ mod tests {
                     ledger.write(place, 0, 10, &[(queue, first)]);
                     plain.insert((queue, first), place);
                 } else {
-                    ledger.remove(queue, first..first + count, None);
+                    ledger.remove(queue, &(first..first + count).into(), None);
                     plain.retain(|(of, position), _| *of != queue || !(first..first + count).contains(position));
                 }
                 for number in [1, 2] {

@@ -1,12 +1,16 @@
 //! State of the queues: the result of all committed changes. This module accesses no files.
 
-pub(crate) mod intervals;
 pub(crate) mod ledger;
 pub(crate) mod packed_map;
 
 use std::{collections::BTreeMap, ops::Range};
 
-use self::{intervals::Intervals, packed_map::PackedMap};
+use primer_sets::{Bitmap, RangeSet};
+
+use self::{
+    ledger::{Ledger, Positions},
+    packed_map::PackedMap,
+};
 use crate::{
     format::{
         change::{QueueId, Written},
@@ -30,7 +34,9 @@ pub struct QueueState {
     /// Leased positions, with the tags of their leases.
     pub leases: BTreeMap<u64, u16>,
     floor: u64,
-    gone: Intervals,
+    gone: RangeSet,
+    /// Bounds of the positions that had records when the newest segment was started.
+    bounds: Range<u64>,
 }
 
 impl QueueState {
@@ -40,33 +46,25 @@ impl QueueState {
         position >= self.floor && !self.gone.contains(position)
     }
 
-    /// Returns true unless all of these positions were removed.
-    pub(crate) fn holds_any(&self, positions: &Range<u64>) -> bool {
-        let first = positions.start.max(self.floor);
-        let are_all_gone = || self.gone.overlapping(first, first).any(|(_, last)| last >= positions.end - 1);
-        first < positions.end && !are_all_gone()
+    /// Returns false if all positions between the bounds of a bitmap were removed.
+    pub(crate) fn holds_any(&self, positions: &Bitmap) -> bool {
+        let first = positions.first().max(self.floor);
+        let are_all_gone = || self.gone.within(first, positions.last()).next() == Some((first, positions.last()));
+        first < positions.end() && !are_all_gone()
     }
 
-    /// Returns the end of the positions from `first` on that are all removed, or all held without a lease. A leased
-    /// position stands alone.
+    /// Returns those positions of a [`Run`](crate::Run) that were not removed.
     #[must_use]
-    pub fn alike_until(&self, first: u64) -> u64 {
-        if first < self.floor {
-            return self.floor;
-        }
-        let by_removal = match self.gone.overlapping(first, u64::MAX).next() {
-            Some((begin, last)) if begin <= first => last.saturating_add(1),
-            Some((begin, _)) => begin,
-            None => u64::MAX,
-        };
-        let by_lease = self.leases.range(first..).next().map_or(u64::MAX, |(leased, _)| (first + 1).max(*leased));
-        by_removal.min(by_lease)
+    pub fn held_among(&self, positions: &Bitmap) -> Bitmap {
+        let mut held = positions.slice(self.floor..u64::MAX);
+        held.subtract(&self.gone.intersection(&held));
+        held
     }
 
     /// Returns a position above all removed and leased ones.
     #[must_use]
     pub fn next_free(&self) -> u64 {
-        let gone = self.gone.iter().last().map_or(0, |(_, last)| last + 1);
+        let gone = self.gone.run_up_to(u64::MAX).map_or(0, |(_, last)| last + 1);
         let leased = self.leases.last_key_value().map_or(0, |(position, _)| position + 1);
         self.floor.max(gone).max(leased)
     }
@@ -79,7 +77,7 @@ impl QueueState {
 
     /// Returns the removed positions from the floor on.
     #[must_use]
-    pub const fn gone(&self) -> &Intervals {
+    pub const fn gone(&self) -> &RangeSet {
         &self.gone
     }
 }
@@ -145,6 +143,7 @@ impl StoreState {
         | Written::Remove { queue: id, .. }
         | Written::Floor { queue: id, .. }
         | Written::Gone { queue: id, .. }
+        | Written::Bounds { queue: id, .. }
         | Written::Lease { queue: id, .. }) = change
         else {
             return;
@@ -157,24 +156,42 @@ impl StoreState {
             }
             Written::Floor { position, .. } if position > queue.floor => {
                 queue.floor = position;
-                queue.gone.cut_below(position);
+                queue.gone.remove(0, position - 1);
                 queue.leases = queue.leases.split_off(&position);
             }
-            Written::Gone { first, count, .. } if count > 0 => {
-                let last = first.saturating_add(count - 1);
-                if last >= queue.floor {
+            Written::Gone { ref positions, .. } => {
+                for (first, last) in positions.runs() {
                     queue.gone.insert(first.max(queue.floor), last);
-                }
-                while let Some((leased, _)) = queue.leases.range(first..=last).next() {
-                    let leased = *leased;
-                    queue.leases.remove(&leased);
+                    while let Some((&leased, _)) = queue.leases.range(first..=last).next() {
+                        queue.leases.remove(&leased);
+                    }
                 }
             }
+            Written::Bounds { ref positions, .. } => queue.bounds = positions.clone(),
             Written::Lease { position, tag, .. } if queue.holds(position) => {
                 queue.leases.insert(position, tag);
             }
             _ => {}
         }
+    }
+
+    /// Notes between which positions each queue has records, so that the next snapshot tells what a lost file had.
+    pub(crate) fn note_bounds(&mut self, ledger: &Ledger) {
+        self.queues.iter_mut().for_each(|(id, queue)| queue.bounds = ledger.bounds(*id).unwrap_or_default());
+    }
+
+    /// Returns the held positions that lack a record, although the queue has or had records before and after them.
+    pub(crate) fn lost(&self, ledger: &Ledger) -> Positions {
+        let lost_of = |(id, queue): (QueueId, &QueueState)| {
+            let noted = Some(queue.bounds.clone()).filter(|bounds| !bounds.is_empty());
+            let all =
+                noted.into_iter().chain(ledger.bounds(id)).reduce(|a, b| a.start.min(b.start)..a.end.max(b.end))?;
+            let mut lost = RangeSet::from(all.start.max(queue.floor)..all.end);
+            let found = ledger.extents_from(id, 0).flat_map(|extent| extent.positions.runs());
+            found.chain(queue.gone.iter()).for_each(|(first, last)| lost.remove(first, last));
+            (!lost.is_empty()).then_some((id, lost))
+        };
+        self.queues().filter_map(lost_of).collect()
     }
 
     /// Applies an encoded list of changes. Returns false if a change cannot be decoded. All changes before
@@ -209,8 +226,11 @@ impl StoreState {
             if queue.floor > 0 {
                 bodies.add(&Written::Floor { queue: id, position: queue.floor });
             }
-            for (first, last) in queue.gone.iter() {
-                bodies.add(&Written::Gone { queue: id, first, count: last - first + 1 });
+            if !queue.bounds.is_empty() {
+                bodies.add(&Written::Bounds { queue: id, positions: queue.bounds.clone() });
+            }
+            for positions in queue.gone.bitmaps() {
+                bodies.add(&Written::Gone { queue: id, positions });
             }
             for (position, tag) in &queue.leases {
                 bodies.add(&Written::Lease { queue: id, position: *position, tag: *tag });
@@ -301,7 +321,7 @@ mod tests {
                 Written::Remove { queue: QueueId(q), key: &key }
             }
             Act::Floor(q, position) => Written::Floor { queue: QueueId(q), position },
-            Act::Gone(q, first, count) => Written::Gone { queue: QueueId(q), first, count },
+            Act::Gone(q, first, count) => Written::Gone { queue: QueueId(q), positions: Bitmap::run(first, count) },
             Act::Lease(q, position, tag) => Written::Lease { queue: QueueId(q), position, tag },
         };
         state.apply(&change);

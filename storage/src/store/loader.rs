@@ -3,24 +3,28 @@
 use std::{
     collections::VecDeque,
     ops::{ControlFlow, Range},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::Waker,
     time::Instant,
 };
+
+use primer_sets::RangeSet;
 
 use super::{shared::Shared, steps::Step};
 use crate::{
     files::{
         journal::{RowMap, Tail},
-        segment::{Part, Segment, SegmentError},
+        queue_index,
+        segment::{Opener, Part, Segment, SegmentError},
+        summary,
     },
     format::{
         change::QueueId,
         message::{self, NEVER_STEADY_MS},
         record::{self, Kind, Row, Seal},
     },
-    limits::{READ_MESSAGES_MAX, REREAD_PAUSE, REREADS},
-    state::intervals::Intervals,
+    limits::{READ_MESSAGES_MAX, REREAD_PAUSE, REREADS, SCAN_SLACK_MAX},
+    state::ledger::Positions,
     stats::Stats,
 };
 
@@ -30,7 +34,7 @@ pub struct Want {
     /// Lowest sequence number that the record can have.
     pub sequence: u64,
     /// Number of further sequence numbers that it can have; 0 if `sequence` is exact.
-    pub slack: u16,
+    pub slack: u32,
     /// Queue that holds the message.
     pub queue: QueueId,
     /// Position of the message in the queue.
@@ -61,6 +65,8 @@ pub struct LoadedMessage<B = Vec<u8>> {
     pub sequence: u64,
     /// Length of the record in bytes.
     pub len: u32,
+    /// Name of the user who published the message; empty if there is none.
+    pub user: B,
     /// The note of the destination.
     pub note: B,
     /// Content of the message.
@@ -74,6 +80,7 @@ impl LoadedMessage<&[u8]> {
         LoadedMessage {
             sequence: self.sequence,
             len: self.len,
+            user: self.user.to_vec(),
             note: self.note.to_vec(),
             content: self.content.to_vec(),
             expires_steady_ms: self.expires_steady_ms,
@@ -114,15 +121,15 @@ impl std::fmt::Debug for Requests {
 #[derive(Debug)]
 pub struct Loader {
     shared: Arc<Shared>,
-    seal: Seal,
+    opener: Opener,
     /// Failed attempts at the first request, and the time of the next attempt.
     rereads: usize,
     reread_at: Option<Instant>,
 }
 
 impl Loader {
-    pub(crate) const fn new(shared: Arc<Shared>, seal: Seal) -> Self {
-        Self { shared, seal, rereads: 0, reread_at: None }
+    pub(crate) const fn new(shared: Arc<Shared>, opener: Opener) -> Self {
+        Self { shared, opener, rereads: 0, reread_at: None }
     }
 
     /// Answers the next request, which may wait for the disk. `waker` is woken when a request arrives.
@@ -153,9 +160,10 @@ impl Loader {
         for (some, first) in loaded.chunks_mut(READ_MESSAGES_MAX).zip((0..).step_by(READ_MESSAGES_MAX)) {
             let decode = &mut |index, one: LoadedMessage<&[u8]>| decode(first + index, one);
             // A read from memory cannot fail.
-            let _ = read_from(&Source::Tail(&tail.read(), self.seal), some, &missing(some), decode);
+            let _ = read_from(&Source::Tail(&tail.read(), self.opener.seal()), None, some, &missing(some), decode);
             // Cleaning may move a record and remove its segment between the lookup and the read. Try once more.
-            let has_erred = (0..2).any(|_| read_some(&self.shared, some, &missing(some), decode));
+            let searches = [Search::Indexed, Search::Complete, Search::Complete];
+            let has_erred = searches.into_iter().any(|search| self.search(search, some, decode));
             some.iter_mut().for_each(|one| one.is_unreadable = has_erred && one.message.is_none());
             is_complete &= !some.iter().any(|one| one.is_unreadable);
         }
@@ -175,12 +183,16 @@ pub(super) fn request<M: Send + 'static>(
     let mut loaded: Vec<_> =
         wants.into_iter().map(|want| Loaded { want, message: None, is_unreadable: false }).collect();
     let mut take = Some(take);
+    let removed_before = shared.removed_segments.load(Ordering::Acquire);
     let job = move |loader: &Loader, is_last_attempt: bool| {
         if !loader.read(&tail, &mut loaded, &mut decode) && !is_last_attempt {
             return false;
         }
-        let damaged = loaded.iter().filter(|one| one.message.is_none() && !one.is_unreadable).count();
-        Stats::add(&loader.shared.stats.damaged, damaged as u64);
+        // A message may have been evicted since the request, and its segment removed. Only the owner knows that.
+        if loader.shared.removed_segments.load(Ordering::Acquire) == removed_before {
+            let damaged = loaded.iter().filter(|result| result.message.is_none() && !result.is_unreadable).count();
+            Stats::add(&loader.shared.stats.damaged, damaged as u64);
+        }
         take.take().into_iter().for_each(|take| take(std::mem::take(&mut loaded)));
         true
     };
@@ -222,61 +234,106 @@ impl Source<'_> {
     }
 }
 
+/// Rows of a segment that are read for a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Search {
+    /// Those that the segment's index names, if that saves work.
+    Indexed,
+    /// All that can have the record.
+    Complete,
+}
+
 /// Returns the indices of the messages that were not found so far.
 fn missing<M>(loaded: &[Loaded<M>]) -> Vec<usize> {
     (0..loaded.len()).filter(|index| loaded[*index].message.is_none()).collect()
 }
 
-/// Reads each record from its original segment, or from the segment to which cleaning has moved it. Returns true if a
-/// segment could not be read.
-fn read_some<M>(shared: &Shared, loaded: &mut [Loaded<M>], which: &[usize], decode: Decode<'_, M>) -> bool {
-    if which.is_empty() {
-        return false;
+impl Loader {
+    /// Reads each missing record from its original segment, or from the segment to which cleaning has moved it. Returns
+    /// true if a complete search could not read a segment.
+    fn search<M>(&self, search: Search, loaded: &mut [Loaded<M>], decode: Decode<'_, M>) -> bool {
+        if loaded.iter().all(|request| request.message.is_some()) {
+            return false;
+        }
+        let shared = &*self.shared;
+        let streams = streams(shared);
+        let mut has_erred = shared.is_any_broken();
+        let originals = streams.iter().map(|(number, stream)| (*number, Part::Stream, stream.clone()));
+        let moved = streams.iter().rev().map(|(number, stream)| (*number, Part::Kept, 0..stream.start));
+        for (number, part, keys) in originals.chain(moved) {
+            let may_be_here = |index: &usize| overlap(&loaded[*index].want.sequences(), &keys);
+            let here: Vec<usize> = missing(loaded).into_iter().filter(may_be_here).collect();
+            if !here.is_empty() {
+                has_erred |= !self.search_table(search, number, part, loaded, &here, decode);
+            }
+        }
+        search == Search::Complete && (has_erred || self.suspect_damage(&streams, loaded))
     }
-    // Only the segment that is being read is held, because the writer waits for its readers when it closes one.
-    let segment = |number: u64| shared.segments.read().get(&number).map(Arc::clone);
-    let streams = streams(shared);
-    let mut has_erred = shared.is_any_broken();
-    let mut look = |number: u64, part, loaded: &mut [Loaded<M>], which: &[usize]| {
-        let Some(segment) = segment(number) else {
-            has_erred = true;
-            return;
+
+    /// Reads records from one table. Returns false if the segment cannot be read.
+    fn search_table<M>(
+        &self,
+        search: Search,
+        number: u64,
+        part: Part,
+        loaded: &mut [Loaded<M>],
+        which: &[usize],
+        decode: Decode<'_, M>,
+    ) -> bool {
+        // Only the segment that is being read is held, because the writer waits for its readers when it closes one.
+        let Some(segment) = self.shared.segments.read().get(&number).map(Arc::clone) else { return false };
+        let wants = || which.iter().map(|index| loaded[*index].want);
+        let uses_index = match (part, segment.sealed_bounds()) {
+            (Part::Stream, _) => wants().any(|want| want.slack > SCAN_SLACK_MAX),
+            (Part::Kept, Some(bounds)) if !wants().any(|want| overlap(&want.sequences(), &bounds.kept)) => return true,
+            // Most segments with moved records do not have these, and the index is cheaper to open.
+            (Part::Kept, _) => true,
         };
-        if let Err(error) = read_from(&Source::Segment(&segment, part), loaded, which, decode) {
-            tracing::debug!(%error, segment = number, "messages could not be read");
-            shared.report_error(number, &error);
-            has_erred = true;
-        }
-    };
-    for (number, stream) in &streams {
-        let overlaps = |sequences: Range<u64>| sequences.start < stream.end && stream.start < sequences.end;
-        let may_be_here = |index: &usize| loaded[*index].message.is_none() && overlaps(loaded[*index].want.sequences());
-        let here: Vec<usize> = which.iter().copied().filter(may_be_here).collect();
-        if !here.is_empty() {
-            look(*number, Part::Stream, loaded, &here);
-        }
+        let rows = (search == Search::Indexed && uses_index).then(|| self.indexed_rows(number, wants())).flatten();
+        let read = read_from(&Source::Segment(&segment, part), rows.as_ref(), loaded, which, decode);
+        read.inspect_err(|error| {
+            tracing::debug!(%error, segment = number, "failed to read messages");
+            self.shared.report_error(number, error);
+        })
+        .is_ok()
     }
-    for (number, _) in streams.iter().rev() {
-        let missing: Vec<usize> = which.iter().copied().filter(|index| loaded[*index].message.is_none()).collect();
-        if missing.is_empty() {
-            break;
+
+    /// Returns the rows of a segment that can have the records; `None` without a usable index.
+    fn indexed_rows(&self, number: u64, wants: impl Iterator<Item = Want>) -> Option<RangeSet> {
+        let mut positions = Positions::new();
+        wants.for_each(|want| positions.entry(want.queue).or_default().insert(want.position, want.position));
+        let mut rows = RangeSet::new();
+        for (queue, positions) in &positions {
+            let indexes = self.shared.indexes.lock();
+            if let Some(index) = indexes.in_memory.get(&number) {
+                index.find_rows(*queue, positions, &mut rows)?;
+                continue;
+            }
+            let page = indexes.stored.get(&number)?.page_of(*queue);
+            drop(indexes);
+            if let Some(page) = page {
+                let page = summary::read_bytes(&self.opener, number, page).ok()?;
+                queue_index::find_rows(&page, *queue, positions, &mut rows)?;
+            }
         }
-        look(*number, Part::Kept, loaded, &missing);
+        Some(rows)
     }
-    if has_erred {
-        return true;
+
+    /// Reports a segment that should have a missing record, and returns true if there is one. A damaged page of the
+    /// tree can hide intact rows without an error, which only a search of the file reveals.
+    fn suspect_damage<M>(&self, streams: &[(u64, Range<u64>)], loaded: &[Loaded<M>]) -> bool {
+        let suspect = loaded.iter().filter(|request| request.message.is_none()).find_map(|request| {
+            let sequences = request.want.sequences();
+            let (number, _) = streams.iter().find(|(_, stream)| stream.contains(&sequences.start))?;
+            let home = self.shared.segments.read().get(number).map(Arc::clone)?;
+            should_have(&home, sequences.end - 1).then_some(*number)
+        });
+        suspect.inspect(|number| self.shared.report_error(*number, &SegmentError::damaged_row())).is_some()
     }
-    // A damaged page of the tree can hide sound rows without an error. Only a search of the file tells.
-    for one in which.iter().map(|index| &loaded[*index]).filter(|one| one.message.is_none()) {
-        let sequences = one.want.sequences();
-        let home = streams.iter().find(|(_, stream)| stream.contains(&sequences.start));
-        let home = home.and_then(|(number, _)| segment(*number));
-        if let Some(home) = home.filter(|home| should_have(home, sequences.end - 1)) {
-            shared.report_error(home.about.number, &SegmentError::damaged_row());
-            return true;
-        }
-    }
-    false
+}
+
+const fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
+    one.start < other.end && other.start < one.end
 }
 
 /// Returns the number of each segment, with the sequence numbers from its base to that of the next one.
@@ -338,14 +395,17 @@ impl<M> Lookup<'_, '_, M> {
         let expires_steady_ms = (expires_steady_ms != NEVER_STEADY_MS).then_some(expires_steady_ms);
         let len = record::record_len(body.len(), rows);
         for (index, note) in found {
-            let message = (self.decode)(index, LoadedMessage { sequence, len, note, content, expires_steady_ms });
+            let user = message::user_of(body);
+            let message = (self.decode)(index, LoadedMessage { sequence, len, user, note, content, expires_steady_ms });
             self.unanswered -= usize::from(self.loaded[index].message.replace(message).is_none());
         }
     }
 }
 
+/// Reads the requests with the indices in `which`, from the given `rows` only if there are any.
 fn read_from<M>(
     source: &Source<'_>,
+    rows: Option<&RangeSet>,
     loaded: &mut [Loaded<M>],
     which: &[usize],
     decode: Decode<'_, M>,
@@ -353,7 +413,7 @@ fn read_from<M>(
     if which.is_empty() {
         return Ok(());
     }
-    let mut sequences = Intervals::default();
+    let mut sequences = RangeSet::new();
     let mut places = Vec::with_capacity(which.len());
     for index in which {
         let want = loaded[*index].want;
@@ -361,7 +421,12 @@ fn read_from<M>(
         places.push((want.queue, want.position, *index));
     }
     places.sort_unstable();
-    let ranges: Vec<Range<u64>> = sequences.iter().map(|(first, last)| first..last + 1).collect();
+    let rows = rows.unwrap_or(&sequences);
+    let ranges = sequences.iter().flat_map(|(first, last)| rows.within(first, last));
+    let ranges: Vec<Range<u64>> = ranges.map(|(first, last)| first..last + 1).collect();
+    if ranges.is_empty() {
+        return Ok(());
+    }
     let mut lookup = Lookup { loaded, decode, places, unanswered: which.len() };
     let mut heads: Vec<(u64, Vec<u8>)> = Vec::new();
     source.scan(&ranges, |row| {

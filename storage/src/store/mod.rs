@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 
 use self::{
     error::DiskError,
-    eviction::Room,
     image::{Image, ImageHandle},
     loader::{Loaded, LoadedMessage, Loader, Want},
     shared::{Health, Piggyback, Refusal, Shared},
@@ -79,7 +78,7 @@ pub struct Store {
 
 impl Store {
     /// Opens the store, or creates a new one in an empty folder. Calls `visit` with the complete [`StoreState`] for
-    /// every message that a queue holds, once per queue and in commit order.
+    /// every message that a queue holds, once per queue. Whole messages come in commit order.
     ///
     /// With a `meta_reader`, the store keeps summaries of its older files. It shows most messages of these files in
     /// runs, and does not read them.
@@ -122,7 +121,7 @@ impl Store {
         let shared = Arc::new(Shared::new(options, stats, recovered.next_queue));
         let state = recovered.state.clone();
         let report = recovered.report.clone();
-        let loader = Loader::new(Arc::clone(&shared), recovered.opener.seal());
+        let loader = Loader::new(Arc::clone(&shared), recovered.opener.clone());
         let writer = Writer::new(Arc::clone(&shared), recovered, meta_reader, now);
         let store = Self { shared, writer: Mutex::default(), loader: Mutex::default() };
         Ok(Opened { store, writer, loader, state, report })
@@ -389,29 +388,13 @@ impl Store {
     }
 }
 
-/// Eviction requests.
+/// Disk space.
 impl Store {
     /// Returns the bytes of file space that messages take, and the maximum.
     #[must_use]
     pub fn taken_of_room(&self) -> (u64, u64) {
         let stats = &self.shared.stats;
         (stats.taken_bytes.load(Ordering::Relaxed), stats.room_bytes.load(Ordering::Relaxed))
-    }
-
-    /// Returns the latest eviction request. The store makes a request when the disk budget is used up and messages may
-    /// be evicted. Each [number](Room::number) must be answered once.
-    #[must_use]
-    pub fn room(&self) -> Arc<Room> {
-        Arc::clone(&self.shared.room.lock())
-    }
-
-    /// Answers the [eviction request](Self::room) with this number, after the evictions were submitted. `bytes` is the
-    /// space that they free. Speeds up the commit, because publishers wait for the space.
-    pub fn evicted(&self, number: u64, bytes: u64) {
-        self.hurry();
-        self.shared.has_freed.store(bytes > 0, Ordering::Release);
-        self.shared.evicted_with.store(self.last().0, Ordering::Release);
-        self.shared.evicted_number.store(number, Ordering::Release);
     }
 }
 

@@ -13,8 +13,9 @@ use std::{
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
+use primer_sets::RangeSet;
 
-use super::{error::DiskError, eviction::Room, loader::Requests, writer::Job};
+use super::{error::DiskError, eviction::Exchange, loader::Requests, writer::Job};
 use crate::{
     commit::{
         draft::{Draft, Patience},
@@ -22,12 +23,13 @@ use crate::{
     },
     files::{
         journal::Tail,
+        queue_index::Indexes,
         segment::{Segment, SegmentError, Symptoms},
     },
     format::change::Change,
     limits::{GATHER_BELOW, GATHER_WINDOW},
     options::{Options, Sync},
-    state::{intervals::Intervals, ledger::Positions},
+    state::ledger::Positions,
     stats::{Stats, wear::Wear},
 };
 
@@ -85,7 +87,7 @@ pub(crate) struct Shared {
     /// Last draft up to which the disk has everything that was written.
     pub(crate) synced: AtomicU64,
     pub(crate) tail: Mutex<Tail>,
-    pub(crate) failed: Mutex<Intervals>,
+    pub(crate) failed: Mutex<RangeSet>,
     pub(crate) has_failed: AtomicBool,
     /// Reason of the latest failure. A commit that fails without one has found the writer gone.
     pub(super) last_error: Mutex<DiskError>,
@@ -95,6 +97,7 @@ pub(crate) struct Shared {
     pub(super) last_read_only: AtomicU64,
     pub(crate) waiters: Mutex<Vec<(u64, Waker)>>,
     pub(crate) segments: RwLock<BTreeMap<u64, Arc<Segment>>>,
+    pub(crate) indexes: Mutex<Indexes>,
     /// Segments that returned errors and must be reopened.
     pub(crate) broken: Mutex<BTreeSet<u64>>,
     /// Signs of damage, by segment. Locked before `broken`.
@@ -102,15 +105,11 @@ pub(crate) struct Shared {
     /// Messages that were lost to damage, until the owner takes them.
     pub(crate) lost: Mutex<Option<Positions>>,
     pub(crate) health: AtomicU8,
-    /// Latest eviction request to the owner.
-    pub(crate) room: Mutex<Arc<Room>>,
-    /// True while publishers wait for an eviction.
+    pub(crate) eviction: Mutex<Exchange>,
+    /// True while publishers wait for an eviction or a compaction.
     pub(crate) is_making_room: AtomicBool,
-    /// Last eviction request that the owner has answered, and the commit of these evictions.
-    pub(crate) evicted_number: AtomicU64,
-    pub(crate) evicted_with: AtomicU64,
-    /// False if the last eviction found no messages to evict.
-    pub(crate) has_freed: AtomicBool,
+    /// Number of segments that this process has removed.
+    pub(crate) removed_segments: AtomicU64,
     /// Waker of the owner, for eviction requests, failed commits and changes of health.
     pub(crate) alarm: Mutex<Option<Waker>>,
     pub(crate) pending_bytes: AtomicU64,
@@ -151,16 +150,15 @@ impl Shared {
             last_read_only: AtomicU64::new(0),
             waiters: Mutex::default(),
             segments: RwLock::default(),
+            indexes: Mutex::default(),
             broken: Mutex::default(),
             symptoms: Mutex::default(),
             lost: Mutex::default(),
             health: AtomicU8::new(Health::Well as u8),
             piggyback: OnceLock::new(),
-            room: Mutex::default(),
+            eviction: Mutex::default(),
             is_making_room: AtomicBool::new(false),
-            evicted_number: AtomicU64::new(0),
-            evicted_with: AtomicU64::new(0),
-            has_freed: AtomicBool::new(true),
+            removed_segments: AtomicU64::new(0),
             alarm: Mutex::new(None),
             pending_bytes: AtomicU64::new(0),
             stats,
@@ -277,15 +275,6 @@ impl Shared {
     }
 }
 
-/// Eviction requests.
-impl Shared {
-    /// Returns true if the owner has answered the last request and the evictions are committed.
-    pub(crate) fn has_evicted(&self) -> bool {
-        self.evicted_number.load(Ordering::Acquire) >= self.room.lock().number
-            && self.evicted_with.load(Ordering::Acquire) <= self.done.load(Ordering::Acquire)
-    }
-}
-
 /// Damage under a running store.
 impl Shared {
     /// Reports an error of a segment. The writer reopens the segment, or repairs it.
@@ -303,9 +292,9 @@ impl Shared {
     pub(crate) fn report_lost(&self, positions: Positions) {
         let mut guard = self.lost.lock();
         let lost = guard.get_or_insert_default();
-        for (queue, intervals) in positions {
+        for (queue, positions) in positions {
             let known = lost.entry(queue).or_default();
-            intervals.iter().for_each(|(first, last)| known.insert(first, last));
+            positions.iter().for_each(|(first, last)| known.insert(first, last));
         }
         drop(guard);
         self.call();

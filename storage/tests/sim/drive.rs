@@ -9,7 +9,7 @@ use std::{
 
 use primer_storage::{
     Change, CommitId, Destinations, Draft, Location, MessageMeta, MetaReader, Move, OpenError, Opened, Options,
-    QueueId, Report, ScanItem, Step, Store, StoreState, Stored, Ticket, Want, Writer,
+    QueueId, Report, Run, ScanItem, Step, Store, StoreState, Stored, Ticket, Want, Writer,
 };
 
 use super::{Folder, Op, Random, SimDisk};
@@ -44,7 +44,8 @@ pub struct Found {
     /// Messages by queue and position. More than one entry is an error.
     pub messages: BTreeMap<(u32, u64), Vec<What>>,
     pub sequences: Vec<u64>,
-    /// Positions of each queue, in the order in which the store showed them.
+    /// Positions of the whole messages of each queue, in the order in which the store showed them. Runs have no order,
+    /// because one may fill the holes of another.
     pub order: BTreeMap<u32, Vec<u64>>,
     /// Number of messages that were shown in runs.
     pub in_runs: usize,
@@ -82,7 +83,8 @@ pub fn whole(scan_item: ScanItem<'_>) -> Stored<'_> {
 
 /// Lets a start need one short message in 97 whole.
 pub fn meta(_queue: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
-    (stored.position % 97 != 96 || stored.content.len() > 5_000).then(MessageMeta::default)
+    let meta = MessageMeta { expires_steady_ms: stored.expires_steady_ms, ..MessageMeta::default() };
+    (stored.position % 97 != 96 || stored.content.len() > 5_000).then_some(meta)
 }
 
 /// Opens a store by reading all of its files.
@@ -108,10 +110,11 @@ fn open_with(disk: &SimDisk, options: &Options, meta_reader: Option<MetaReader>)
             sequences.push(stored.sequence);
         }
         ScanItem::Run(run) => {
-            order.entry(run.queue.0).or_default().extend(run.positions());
-            let want = |(position, sequence)| Want { sequence, slack: run.slack, queue: run.queue, position };
-            wants.extend(run.positions().zip(run.sequence..).map(want));
+            let Run { queue, slack, .. } = *run;
+            let want = |position| Want { sequence: run.sequence_at(position), slack, queue, position };
+            wants.extend(run.positions.iter().map(want));
         }
+        ScanItem::MessageIds(..) => panic!("no message has an ID"),
     };
     let (store, state, report) = Store::open(Arc::new(disk.clone()), options.clone(), meta_reader, &mut visit)?;
     let read_bytes = store.stats().read_bytes;
@@ -239,7 +242,10 @@ pub struct Driver {
     pub ever: BTreeMap<(u32, u64), (u64, usize)>,
     /// Messages that the current draft moves.
     moved: Vec<Moved>,
-    next_position: BTreeMap<u32, u64>,
+    pub next_position: BTreeMap<u32, u64>,
+    /// Publisher and expiry of the next messages.
+    pub user: &'static str,
+    pub expires_steady_ms: Option<u64>,
     next_identity: u64,
     pub draft: Draft,
     model: Model,
@@ -274,6 +280,8 @@ impl Driver {
             ever: BTreeMap::new(),
             moved: Vec::new(),
             next_position: BTreeMap::new(),
+            user: "",
+            expires_steady_ms: None,
             next_identity: 1,
             draft: Draft::default(),
             model: Model::default(),
@@ -315,7 +323,7 @@ impl Driver {
             self.where_is.insert((*id, *position), Arc::clone(&ticket));
             *position += 1;
         }
-        self.draft.message(Arc::clone(&ticket), &destinations, None, &[&content]);
+        self.draft.message_from(self.user, Arc::clone(&ticket), &destinations, self.expires_steady_ms, &[&content]);
         ticket
     }
 

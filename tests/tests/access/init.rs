@@ -43,11 +43,17 @@ fn two_boxes_with_the_configuration_of_the_image_withstand_a_stolen_sensor() {
 
 /// Starts the broker of a new site, without its fixed ports.
 fn site(place: &Place) -> Broker {
-    ran::run(&["init", &place.path(".")], b"").said(0, &[]);
-    start(place, place.read("primer.toml").split_once("[listeners").expect("listeners").0)
+    site_with(place, "")
 }
 
-fn add_user(broker: &Broker, words: &[&str]) -> ran::Ran {
+/// Like [`site`], with more tables in the configuration.
+pub(super) fn site_with(place: &Place, tables: &str) -> Broker {
+    ran::run(&["init", &place.path(".")], b"").said(0, &[]);
+    let config = place.read("primer.toml");
+    start(place, &format!("{}{tables}", config.split_once("[listeners").expect("listeners").0))
+}
+
+pub(super) fn add_user(broker: &Broker, words: &[&str]) -> ran::Ran {
     ran::run(&[&["user", "create", "-p", &broker.port().to_string()], words].concat(), b"secret")
 }
 

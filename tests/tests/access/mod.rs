@@ -2,6 +2,7 @@
 //! Results are compared with mosquitto's programs.
 
 mod acl;
+mod backlogs;
 mod denied;
 mod devices;
 mod hook;

@@ -14,7 +14,10 @@ use primer_harness::{
 };
 use serde_json::{Value, json};
 
-use crate::bridge::fixture::{Edge, number_of, publish_numbers};
+use crate::{
+    bridge::fixture::{Edge, number_of, publish_numbers},
+    durable::fixture::figure,
+};
 
 /// Request that waits for its answer.
 struct Post {
@@ -106,6 +109,27 @@ fn a_batch_comes_again_until_it_is_accepted_also_after_kill_9() {
     }
     assert_eq!(lines, ["0", "1", "2"]);
     edge.await_status("backlog", 0);
+}
+
+/// Regression: the sink synced the store before each batch, so each message cost a page of flash and an fsync.
+#[test]
+#[ignore = "slow"]
+fn qos_0_through_rule_to_sink_is_not_synced() {
+    let (edge, posts) = start("body = \"lines\"");
+    let script = edge.files.join("forward.rhai");
+    std::fs::write(&script, r#"rule("forward", "in", |msg| { publish("a/1", msg.text); ok });"#).expect("a script");
+    against(&edge.broker, &format!("rule apply {}", script.display())).text();
+    against(&edge.broker, "bridge resume up").text();
+    let before = figure(&edge.broker, "syncs");
+    let mut sensor = Client::v5(edge.addr(), "");
+    for number in 0..200 {
+        sensor.publish(["in", "a/1"][number % 2], number.to_string(), 0);
+        let post = next(&posts);
+        assert_eq!(post.lines(), [number.to_string()]);
+        post.answer("200 OK");
+    }
+    let syncs = figure(&edge.broker, "syncs") - before;
+    assert!(syncs < 50, "{syncs} syncs for 200 messages");
 }
 
 #[test]

@@ -21,7 +21,10 @@ fn each_of_100_000_messages_is_in_the_table_once_after_20_kills_of_each_side() {
     let mut database = Database::start();
     let mut edge = edge(&database.address(), "batch = 50");
     let mut rows = database.await_rows("messages", 0);
-    for round in 0..20 {
+    let mut round = 0;
+    // Whether a kill comes between a batch's commit and its acknowledgement is a matter of chance.
+    while round < 20 || !database.log().contains("duplicate key") {
+        assert!(round < 60, "no kill has made a batch come again");
         // A backlog makes sure that both kills meet a bridge at work.
         database.kill9();
         publish_numbers(edge.addr(), "a/1", round * 5_000..(round + 1) * 5_000, 1);
@@ -29,11 +32,11 @@ fn each_of_100_000_messages_is_in_the_table_once_after_20_kills_of_each_side() {
         rows = database.await_rows("messages", rows + 1);
         edge.broker.restart();
         rows = database.await_rows("messages", (rows + 1).min((round + 1) * 5_000));
+        round += 1;
     }
-    database.await_rows("messages", 100_000);
+    database.await_rows("messages", round * 5_000);
     edge.await_status("backlog", 0);
-    database.expect_each_once(100_000);
-    assert!(database.log().contains("duplicate key"), "no kill has made a batch come again");
+    database.expect_each_once(round * 5_000);
 }
 
 #[test]

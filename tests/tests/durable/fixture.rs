@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use primer_harness::{Broker, Client, SILENCE, TIMEOUT, Version};
+use primer_harness::{Broker, Client, SILENCE, TIMEOUT, Version, sys::await_sys};
 
 /// Subscription option No Local.
 pub(crate) const NO_LOCAL: u8 = 0x04;
@@ -128,4 +128,12 @@ pub(crate) fn await_that(what: &str, limit: Duration, mut is_it: impl FnMut() ->
         assert!(Instant::now() < deadline, "{what}: not within {limit:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// Returns a statistic of the store from a report that is made after this call.
+pub(crate) fn figure(broker: &Broker, name: &str) -> u64 {
+    let mut client = Client::v5(broker.addr(), "figures");
+    client.subscribe("$SYS/broker/uptime", 0);
+    client.recv_publishes(3);
+    await_sys(broker, &format!("store/{name}"), |_| true)
 }

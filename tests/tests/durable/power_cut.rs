@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -96,6 +97,61 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
         });
     }
     println!("{cuts} cuts, {total} acknowledged messages checked");
+}
+
+/// Returns the numbers of the segments that have a summary, and of those that have none.
+fn segments(data: &Path) -> (BTreeSet<String>, BTreeSet<String>) {
+    let names = std::fs::read_dir(data).expect("a data directory").flatten().map(|entry| entry.file_name());
+    let names: BTreeSet<String> = names.filter_map(|name| name.into_string().ok()).collect();
+    let numbers = names.iter().filter_map(|name| name.strip_suffix(".redb")).map(str::to_owned);
+    numbers.partition(|number| names.contains(&format!("{number}.summary")))
+}
+
+/// Publishes a backlog between three times as many bytes of retained messages that replace each other.
+fn publish_with_garbage(addr: SocketAddr, acknowledged: &AtomicU64) {
+    let (topic, len) = LOADS[3];
+    let mut client = Client::v5(addr, "camera");
+    for number in 0..400 {
+        client.publish_retained("picture", vec![number as u8; 3 * len], 1);
+        assert_eq!(client.publish(topic, format!("{len} {number:<len$}"), 1), 0);
+        acknowledged.store(number + 1, Ordering::Release);
+    }
+}
+
+/// The store removes the summary of a segment when it starts to compact the segment, and the file when it is done.
+#[test]
+#[ignore = "needs root, to mount a file system"]
+fn power_cuts_during_compaction_lose_nothing() {
+    let wanted = std::env::var("PRIMER_POWER_CUTS").map_or(4, |cuts| cuts.parse().expect("a number of cuts"));
+    let mut cuts = 0;
+    for _ in 0..5 * wanted {
+        let card = Mount::card();
+        let data = card.path().join("data");
+        let mut broker = broker_on(&card);
+        sleeper(broker.addr(), Version::V5, "sleeper", "cut/#", 1);
+        assert!(against(&broker, "log create cut --json").json().is_object());
+        let (addr, acknowledged) = (broker.addr(), AtomicU64::new(0));
+        std::thread::scope(|scope| {
+            let publisher = scope.spawn(|| publish_with_garbage(addr, &acknowledged));
+            let mut summarized = BTreeSet::new();
+            while !publisher.is_finished() && cuts < wanted {
+                let (with_summary, without) = segments(&data);
+                summarized.extend(with_summary);
+                let Some(compacted) = summarized.intersection(&without).next().cloned() else { continue };
+                summarized.remove(&compacted);
+                std::thread::sleep(Duration::from_micros(cuts * 1_700 % 10_000));
+                broker.pause();
+                let copy = segments(&data).1.contains(&compacted).then(|| card.copy_of_card());
+                let before = acknowledged.load(Ordering::Acquire);
+                broker.resume();
+                copy.inspect(|_| cuts += 1).into_iter().for_each(|copy| check(&copy, [0, 0, 0, before]));
+            }
+        });
+        if cuts == wanted {
+            return;
+        }
+    }
+    panic!("only {cuts} of {wanted} cuts came during a compaction");
 }
 
 /// Sets a number to 0 when it is dropped, also by a panic.

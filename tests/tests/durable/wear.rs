@@ -6,7 +6,7 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Ack};
 use primer_harness::{Broker, Client, ScratchDir, Version, eventually, port::free_port, program, ran::against};
 
-use crate::durable::fixture::{Stop, bounce, broker_with, lasting_manual, settle, texts};
+use crate::durable::fixture::{Stop, bounce, broker_with, figure, lasting_manual, settle, texts};
 use crate::durable::mount::Mount;
 
 /// Number of messages of a load.
@@ -32,14 +32,6 @@ fn pair(more: &[&str]) -> [Broker; 2] {
     let nodes = addresses.map(|address| broker(&[&["--join", &join, "--cluster-bind", &address], more].concat()));
     nodes.iter().for_each(|node| drop(node.wait_for_line("Connected to node")));
     nodes
-}
-
-/// Returns a figure of the store from a report that is made after this call.
-fn figure(broker: &Broker, name: &str) -> u64 {
-    let mut client = Client::v5(broker.addr(), "figures");
-    client.subscribe("$SYS/broker/uptime", 0);
-    client.recv_publishes(3);
-    await_sys(broker, &format!("store/{name}"), |_| true)
 }
 
 /// Returns the bytes of the journal that were synced so far. The number of all syncs would also count those with which

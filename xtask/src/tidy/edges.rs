@@ -17,11 +17,12 @@ use Allowed::{Anything, These};
 
 /// Allowed dependencies. A new edge is an architecture decision: update `docs/ARCHITECTURE.md` as well.
 const TABLE: &[(&str, Allowed)] = &[
-    ("primer-core", These(&[])),
-    ("primer-mesh", These(&["primer-core"])),
+    ("primer-sets", These(&[])),
+    ("primer-core", These(&["primer-sets"])),
+    ("primer-mesh", These(&["primer-core", "primer-sets"])),
     ("primer-mqtt", These(&["primer-core"])),
-    ("primer-storage", These(&[])),
-    ("primer-mq", These(&["primer-core", "primer-mesh", "primer-storage"])),
+    ("primer-storage", These(&["primer-sets"])),
+    ("primer-mq", These(&["primer-core", "primer-mesh", "primer-sets", "primer-storage"])),
     ("primer-payload", These(&[])),
     ("primer-mapping", These(&["primer-mq", "primer-core", "primer-payload"])),
     ("primer-access", These(&["primer-core"])),
@@ -180,7 +181,7 @@ mod tests {
     fn a_crate_from_elsewhere_is_none_of_its_business() {
         let mut outside = package("primer-core", &[("bytes", None)]);
         outside.dependencies[0].path = None;
-        let others = TABLE.iter().skip(1).map(|(other, _)| package(other, &[]));
+        let others = TABLE.iter().filter(|(name, _)| *name != "primer-core").map(|(other, _)| package(other, &[]));
         let packages: Vec<_> = others.chain([outside]).collect();
         assert!(check(&packages).is_empty());
     }

@@ -6,8 +6,10 @@ use super::Finding;
 use crate::workspace::Package;
 
 /// Folders at the top. Each may use those before it. `docs/ARCHITECTURE.md` lists them in the same order.
-const STACK: [&str; 11] =
-    ["storage", "primer", "mapping", "broker", "devices", "bridge", "config", "operate", "examples", "tests", "xtask"];
+const STACK: [&str; 12] = [
+    "sets", "storage", "primer", "mapping", "broker", "devices", "bridge", "config", "operate", "examples", "tests",
+    "xtask",
+];
 
 pub(super) fn check(root: &Path, packages: &[Package]) -> Vec<Finding> {
     let level = |path: &Path| STACK.iter().position(|folder| path.starts_with(root.join(folder)));

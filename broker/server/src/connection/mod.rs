@@ -600,8 +600,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Returns true if reading from the client must pause until the store has caught up.
     fn is_ahead_of_the_store(&self) -> bool {
+        let plane = &self.hub.plane;
+        // An unwritten message takes memory in each of its destinations, which can be far more than its record takes.
+        let lacks_memory = || plane.budget.used() > plane.budget.limit() / 2;
         !self.activity.awaiting.is_empty()
-            && self.hub.plane.storage().is_some_and(|storage| storage.store().is_congested())
+            && (lacks_memory() || plane.storage().is_some_and(|storage| storage.store().is_congested()))
     }
 
     /// Returns the first commit that the connection or its session waits for.

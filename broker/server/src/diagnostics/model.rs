@@ -250,6 +250,10 @@ pub struct QueueRow {
     pub is_behind: bool,
     /// True if the queue has dropped its oldest messages within the last minute, or is still near that limit.
     pub is_trimming: bool,
+    /// Description of the last trim while `is_trimming` is true. It names the limit and the user who lost the most.
+    pub last_trim: Option<String>,
+    /// Ordering key whose first message keeps failing while many others wait behind it.
+    pub blocked_key: Option<String>,
     /// Group for which messages wait, and that has no consumer.
     pub unattended: Option<String>,
     /// True if the figures are those of the queue's leader. Other nodes do not see all of its traffic.

@@ -152,11 +152,7 @@ impl Default for Options {
             publish_quotas: Vec::new(),
             outbox_bytes_max: 16 * 1024 * 1024,
             disconnect_slow_consumers: false,
-            queue: Bounds {
-                messages_max: 1_000_000,
-                bytes_max: 256 * 1024 * 1024,
-                overflow: OverflowPolicy::DropOldest,
-            },
+            queue: Bounds::UNLIMITED,
             overflow_to_dead_letters: false,
             queue_qos0: false,
             overlap: Overlap::OneCopy,

@@ -287,7 +287,14 @@ impl<'b> Batch<'b> {
                 let head = schema::content_head(one.topic, one.forward);
                 let content = [&head[..], one.topic.as_bytes(), one.forward, one.payload];
                 let expires_at = storage.to_steady(one.expires_at_ms);
-                self.draft.message(ticket, &stored.destinations, expires_at.map(SteadyTime::as_ms), &content);
+                let user = one.user.map_or("", |user| user);
+                self.draft.message_from(
+                    user,
+                    ticket,
+                    &stored.destinations,
+                    expires_at.map(SteadyTime::as_ms),
+                    &content,
+                );
             }
         }
     }

@@ -194,7 +194,8 @@ pub(crate) fn send(
         while index < end {
             let (count, more_payloads) = pack_bundle(burst, index..if is_bundled { end } else { index + 1 });
             let all = all.iter().map(|one| one.later(index - start)).collect();
-            let addressees = Addressees { all, is_repair: false, more_payloads };
+            let user = burst.first().user.map(ToString::to_string).unwrap_or_default();
+            let addressees = Addressees { all, is_repair: false, more_payloads, user };
             let message = batch.own_message(burst, index);
             let settled = send_bundle(&hub, batch, node, message, addressees);
             if let Delivered::Elsewhere(number) = batch.elsewhere(Receivers::Awaited(settled)) {

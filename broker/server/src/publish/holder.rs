@@ -72,7 +72,9 @@ pub(super) fn hold_all(
     let Some(more) = addressees.read_more_payloads(bytes_max) else {
         return Holding { is_partial: true, ..Holding::default() };
     };
+    let user = (!addressees.user.is_empty()).then(|| addressees.user.as_str().into());
     let first = Publication::of_message(message, QoS::ExactlyOnce, was_retained, batch.now_ms);
+    let first = Publication { user: user.as_ref(), ..first };
     let further = more.into_iter().map(|payload| Publication { payload, ..first });
     let publications: Vec<Publication<'_>> = std::iter::once(first).chain(further).collect();
     let burst = Burst::new(&publications).expect("a bundle has a first message");
@@ -192,6 +194,7 @@ pub(super) struct Held<'h> {
 /// Adds a message to the queue, unless the message is held or done.
 pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, held: &Held<'_>) -> Delivered {
     replicas::ensure_stored(&hub.plane, &hub.registry, state);
+    state.page_out_if_offline(&hub.plane);
     let arrival = Arrival { message_id: held.message_id, path: held.path, is_first: held.is_first };
     let short = || hub.settings.options().cluster.short(held.burst.first().topic);
     let storage = arrival.storage(disk_health(&hub.plane, state.durable.as_deref()), state.is_connected(), short);
@@ -313,6 +316,8 @@ fn hold_copy(
     }
     state.active.queue.insert(position, item);
     assert!(replica.messages.insert(position.0, message_id), "an admitted message is new");
+    let is_connected_elsewhere = replica.ownership.is_connected() && !replica.ownership.is_leader();
+    state.note_publisher(position, publication.user, cost);
     stats.counters.repaired.add(u64::from(matches!(held.path, DeliveryPath::Stale | DeliveryPath::Repaired)));
     if state.active.queue.ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
         state.active.queue.page_out();
@@ -321,7 +326,6 @@ fn hold_copy(
         return Delivered::Queued(Ok(state.active.queue.confirm()));
     };
     // The node with the connection reports the client's acknowledgement, which then spares the write here.
-    let is_connected_elsewhere = replica.ownership.is_connected() && !replica.ownership.is_leader();
     if qos == QoS::AtLeastOnce
         && is_connected_elsewhere
         && let Some(storage) = plane.storage()

@@ -52,7 +52,7 @@ pub(crate) fn mark_ended(draft: &mut Draft, queue: QueueId) {
 }
 
 fn hand_on_one(hub: &Hub, batch: &mut Batch<'_>, stub: &Stub, loaded: &LoadedMessage) -> bool {
-    let message = schema::loaded_message(&hub.plane.clock, stub, loaded);
+    let message = hub.plane.storage().and_then(|storage| schema::loaded_message(storage, stub, loaded));
     let (Some(note), Some(message)) = (schema::read_note(&loaded.note), message) else { return false };
     let Some(share) = note.share.filter(|_| note.qos != QoS::ExactlyOnce) else { return false };
     if message.is_expired(batch.now_ms) {

@@ -169,6 +169,7 @@ pub(crate) fn enqueue(
     which: impl ExactSizeIterator<Item = usize> + Clone,
     answer: &mut impl FnMut(usize, Delivered),
 ) {
+    state.page_out_if_offline(&hub.plane);
     let mut credit = if state.has_next() { 0 } else { state.credit(&hub.plane) };
     let mut room = PUMP_BYTES_MAX.saturating_sub(state.backlog());
     let goes_at_all = credit > 0 && room > 0;
@@ -216,6 +217,9 @@ pub(crate) fn enqueue(
             let item = Queued { message, qos: options.qos, retain: options.retain, ids, share, ..Queued::blank() };
             store(hub, batch, state, options, publication, index, item)
         };
+        if !goes_at_once && matches!(answered, Delivered::Queued(Ok(_)) | Delivered::Stored) {
+            state.note_publisher(state.active.queue.last_position(), publication.user, cost as u32);
+        }
         answer(index, answered);
     }
     if goes_at_all {
@@ -255,15 +259,11 @@ pub(crate) fn check_room_for(
     }
 }
 
-/// Drops the oldest messages, as at the high watermark of the queue. A queue in memory frees at least `bytes` if it
-/// can, so that large messages in place of small ones do not make it grow.
+/// Drops the oldest messages of a queue in memory, as at its high watermark. Frees at least `bytes` if it can, so that
+/// large messages in place of small ones do not make the queue grow.
 fn make_way(state: &mut SessionState, bytes: usize) {
     let goal = state.active.queue.memory().saturating_sub(bytes);
-    while state.active.queue.thin_out() > 0 {
-        if state.durable.is_some() || state.active.queue.memory() <= goal {
-            break;
-        }
-    }
+    while state.active.queue.thin_out() > 0 && state.active.queue.memory() > goal {}
 }
 
 /// Adds a publication to the queue of a persistent session, in the store as well. `item` has the content only

@@ -12,7 +12,7 @@ use primer::{
                 wire::{Addressee, Addressees, Notice},
             },
         },
-        storage::{Loaded, QueueId},
+        storage::{Loaded, QueueId, RangeSet},
     },
 };
 use primer_core::{
@@ -51,7 +51,7 @@ pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         let _ = tokio::join!(hub.plane.node.sync(), tokio::time::sleep(REPLICA_TICK));
     }
     let messages = read(&hub, &session, page.unwrap_or_default()).await;
-    let bytes = messages.iter().map(|(_, message, _)| message.len()).sum();
+    let bytes = messages.iter().map(|fetched| fetched.message.len()).sum();
     while let Some(room) = hub.replication.await_links() {
         // Room on a link is never refused.
         let _ = room.wait().await;
@@ -63,14 +63,14 @@ pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
     };
     let mut wakers = Vec::new();
     let mut last = None;
-    for (MessageId { writer, number }, message, note) in messages {
+    for Fetched { message_id: MessageId { writer, number }, message, note, user } in messages {
         let client_id = report.client_id.clone();
         let epoch = report.epoch;
         let all = vec![Addressee { client_id, epoch, writer, number, note, ..Addressee::default() }];
         last = Some(cluster.send_copy(
             to,
             message,
-            &Addressees { all, is_repair: true, ..Addressees::default() },
+            &Addressees { all, is_repair: true, user, ..Addressees::default() },
             &mut wakers,
         ));
     }
@@ -83,6 +83,15 @@ pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
     }
     // No acknowledgement depends on the confirmation.
     let _ = cluster.send_notice(to, Notice { reports: vec![report], ..Notice::default() });
+}
+
+/// Message that is ready to be sent to the node that has asked for it.
+struct Fetched {
+    message_id: MessageId,
+    message: Message,
+    note: Vec<u8>,
+    /// User name of the publisher; empty if it is unknown.
+    user: String,
 }
 
 /// Returns the oldest wanted messages; `None` if the first of them is still on its way to the disk.
@@ -115,11 +124,7 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
 }
 
 /// Returns the messages of a page with their notes. Drops messages whose records are damaged.
-async fn read(
-    hub: &Hub,
-    session: &SharedSession,
-    page: Vec<(MessageId, Source)>,
-) -> Vec<(MessageId, Message, Vec<u8>)> {
+async fn read(hub: &Hub, session: &SharedSession, page: Vec<(MessageId, Source)>) -> Vec<Fetched> {
     let want = |(_, source): &(MessageId, Source)| match source {
         Source::Store(queue, stub) => Some(primer::internal::storage::want(*queue, stub)),
         Source::Memory(..) => None,
@@ -135,14 +140,23 @@ async fn read(
     let mut messages = Vec::new();
     for (message_id, source) in page {
         match source {
-            Source::Memory(message, note) => messages.push((message_id, message, note)),
+            Source::Memory(message, note) => messages.push(Fetched { message_id, message, note, user: String::new() }),
             Source::Store(_, stub) => {
                 let Position(position) = stub.position;
                 let Some(Loaded { message, is_unreadable: false, .. }) = loaded.next() else { break };
                 match message.and_then(|one| {
-                    Some((message_id, schema::loaded_message(&hub.plane.clock, &stub, &one)?, one.note))
+                    let message = schema::loaded_message(hub.plane.storage()?, &stub, &one)?;
+                    Some(Fetched { message_id, message, note: one.note, user: String::from_utf8(one.user).ok()? })
                 }) {
-                    Some(message) => messages.push(message),
+                    // Only the record tells that a stored message has expired.
+                    Some(fetched) if fetched.message.expires_at_ms() < hub.plane.clock.now_ms() => {
+                        let mut state = session.lock();
+                        state.active.queue.evict(&(position..position + 1).into(), &RangeSet::new());
+                        state.count_dropped(hub);
+                        // A message in flight does not expire.
+                        messages.extend(state.active.queue.peek(Position(position)).map(|_| fetched));
+                    }
+                    Some(fetched) => messages.push(fetched),
                     None => {
                         let mut state = session.lock();
                         state.count_drops(

@@ -129,7 +129,7 @@ pub(crate) fn store_note(state: &mut SessionState) {
 /// Merges the report of another node.
 pub(crate) fn merge(hub: &Hub, state: &mut SessionState, from: NodeId, report: &Report) {
     place(hub, state);
-    if report.done.runs().len() > SCATTERED_RUNS_MIN {
+    if report.done.run_count() > SCATTERED_RUNS_MIN {
         // Expired messages leave in one pass, and not one by one from the middle of the queue.
         state.active.queue.expire(hub.plane.clock.now_ms());
         state.count_dropped(hub);

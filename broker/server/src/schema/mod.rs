@@ -49,7 +49,7 @@ use std::sync::Arc;
 
 use primer::internal::{
     cluster::{Stamp, session::MessageId},
-    frontend::Clock,
+    frontend::NodeStorage,
     storage::LoadedMessage,
 };
 use primer_core::{
@@ -440,8 +440,8 @@ pub(crate) fn read_delayed_note(note: &[u8]) -> Option<(QoS, bool, Option<Identi
 }
 
 /// Decodes the message that the store has loaded for a stub.
-pub(crate) fn loaded_message(clock: &Clock, stub: &Stub, loaded: &LoadedMessage) -> Option<Message> {
-    message(&loaded.content, stub.deadline_ms(clock.from_steady(loaded.expires_steady_ms.map(SteadyTime::from_ms))))
+pub(crate) fn loaded_message(storage: &NodeStorage, stub: &Stub, loaded: &LoadedMessage) -> Option<Message> {
+    message(&loaded.content, storage.deadline_ms(stub, loaded.expires_steady_ms.map(SteadyTime::from_ms)))
 }
 
 #[cfg(test)]

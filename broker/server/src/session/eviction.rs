@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::{Holder, Room};
+use primer::internal::storage::{EvictionRequest, Holder, positions_of};
 use tokio::time::Instant;
 
 use super::{
@@ -64,52 +64,31 @@ pub(crate) async fn relieve(hub: &Hub) {
     }
 }
 
-/// Session whose messages can be evicted to free disk space.
-struct OfSession {
-    hub: Arc<Hub>,
-    session: Arc<SharedSession>,
-    tenant: usize,
-}
-
-impl Holder for OfSession {
-    fn tenant(&self) -> usize {
-        self.tenant
-    }
-
-    fn bytes(&self) -> u64 {
-        self.session.lock().active.queue.bytes() as u64
-    }
-
-    fn each_stored(&self, show: &mut dyn FnMut(u64, u32) -> bool) {
-        let mut state = self.session.lock();
-        state.active.queue.page_out();
-        state.active.queue.each_stored(show);
-    }
-
-    fn evict_below(&self, below: u64) {
-        let mut state = self.session.lock();
-        state.active.queue.evict_below(below);
-        state.count_dropped(&self.hub); // also notifies the store
-    }
-}
-
-/// Frees disk space when the store's budget is spent: the largest tenants evict their oldest messages. Returns the
-/// approximate number of freed bytes.
-pub(crate) async fn make_room(hub: &Hub, room: &Room) -> u64 {
-    let Some(me) = hub.me() else { return 0 };
-    let mut sessions: Vec<Box<dyn Holder>> = Vec::new();
-    for (index, session) in hub.registry.all().into_iter().enumerate() {
-        if index % SWEEP_SLICE == SWEEP_SLICE - 1 {
-            tokio::task::yield_now().await;
+/// Answers a request of the store, whose disk limit is reached.
+pub(crate) async fn answer(hub: &Hub, request: EvictionRequest) {
+    let mut holders = Vec::new();
+    for sessions in hub.registry.all().chunks(SWEEP_SLICE) {
+        for session in sessions {
+            let mut state = session.lock();
+            let Some(queue) = state.durable.as_ref().map(|durable| durable.queue) else { continue };
+            match &request {
+                _ if state.active.queue.is_empty() => {}
+                EvictionRequest::Holders => {
+                    let account = state.memory.account().number().unwrap_or(Arc::as_ptr(session) as usize);
+                    holders.push(Holder { queue, account });
+                }
+                EvictionRequest::Remove(victims) => {
+                    let (expired, evicted) =
+                        (positions_of(&victims.expired, queue), positions_of(&victims.evicted, queue));
+                    state.active.queue.evict(expired, evicted);
+                    state.count_dropped(hub); // also notifies the store
+                }
+            }
         }
-        let tenant = {
-            let state = session.lock();
-            let has_some = state.durable.is_some() && !state.active.queue.is_empty();
-            has_some.then(|| state.memory.account().number().unwrap_or(Arc::as_ptr(&session) as usize))
-        };
-        if let Some(tenant) = tenant {
-            sessions.push(Box::new(OfSession { hub: Arc::clone(&me), session, tenant }));
-        }
+        tokio::task::yield_now().await;
     }
-    crate::blocking::run(true, || hub.plane.node.backend().make_room(room, sessions))
+    match request {
+        EvictionRequest::Holders => hub.plane.node.backend().set_holders(holders),
+        EvictionRequest::Remove(victims) => crate::blocking::run(true, || hub.plane.node.backend().evict(victims)),
+    }
 }

@@ -648,7 +648,10 @@ impl SessionState {
     fn note_dropped(&mut self, hub: &Hub) {
         let dropped = self.active.queue.take_dropped();
         self.count_drops(hub, Reason::Expired, dropped.expired);
-        self.count_drops(hub, Reason::QueueOverflow, dropped.overflow);
+        if let Some(cause) = &dropped.trim_cause {
+            let detail = cause.describe("sessions.max_queued_messages", "sessions.max_queued_bytes");
+            self.record_drops(hub, Reason::QueueOverflow, dropped.overflow, "", &detail);
+        }
         self.count_drops(hub, Reason::QueueFull, dropped.refused);
         self.count_drops(hub, Reason::Evicted, dropped.evicted);
         let damaged = self.durable.as_mut().map_or(0, |durable| durable.take_damaged());
@@ -698,6 +701,13 @@ impl SessionState {
         }
     }
 
+    /// Records the publisher of a waiting message, if the queue may be trimmed. The store finds it in the record.
+    pub(crate) fn note_publisher(&mut self, position: Position, user: Option<&Arc<str>>, cost: u32) {
+        if let Some(user) = user.filter(|_| self.durable.is_none() || self.active.queue.bounds().trims()) {
+            self.active.queue.note_publisher(position, user, cost);
+        }
+    }
+
     /// Counts messages that this session has lost, for the node and for the session.
     pub(crate) fn count_drops(&self, hub: &Hub, reason: Reason, messages: u64) {
         if messages > 0 {
@@ -708,6 +718,10 @@ impl SessionState {
     /// Does the same for at least one message. `topic` is empty if unknown.
     #[cold]
     pub(crate) fn note_drops(&self, hub: &Hub, reason: Reason, count: u64, topic: &str) {
+        self.record_drops(hub, reason, count, topic, reason.text());
+    }
+
+    fn record_drops(&self, hub: &Hub, reason: Reason, count: u64, topic: &str, detail: &str) {
         hub.plane.drops.add(reason, count);
         hub.stats.session_drops.add(&self.client_id, reason, count);
         self.traffic.dropped.update(|dropped| dropped.wrapping_add(count as u32));
@@ -718,7 +732,7 @@ impl SessionState {
             identity,
             topic,
             reason: reason.name(),
-            detail: &reason.text(),
+            detail: &detail,
             count,
         });
     }
@@ -765,8 +779,16 @@ impl SessionState {
         }
     }
 
-    /// Frees memory of a session whose tenant exceeds its share. Closes a connection that does not read, or else drops
-    /// the oldest queued messages. Returns the number of bytes that this frees.
+    /// Releases the memory of an offline session's written messages, so that it does not count against a new message.
+    pub(crate) fn page_out_if_offline(&mut self, plane: &Plane) {
+        if self.durable.is_some() && !self.is_connected() && plane.budget.is_short() {
+            self.active.queue.page_out();
+            self.account(plane);
+        }
+    }
+
+    /// Frees memory of a session whose tenant exceeds its share. Closes a connection that does not read, or else leaves
+    /// the queued messages to the store. Without a store, drops the oldest. Returns the number of bytes that this frees.
     pub(crate) fn let_go(&mut self, hub: &Hub) -> usize {
         if self.attachment.is_blocked() && self.attachment.close_reason().is_none() {
             tracing::warn!(
@@ -779,8 +801,9 @@ impl SessionState {
             return self.backlog();
         }
         let before = self.memory.charged();
-        if self.active.queue.is_compact(hub.plane.budget.limit()) {
+        if self.durable.is_some() {
             self.active.queue.page_out();
+            self.active.queue.forget_publishers();
         } else {
             self.active.queue.thin_out();
         }
@@ -918,11 +941,11 @@ impl SessionState {
         let budget = &plane.budget;
         match self.active.queue.memory() - self.active.queue.leased_bytes() {
             0 => false,
+            // A stored backlog takes too little memory for a trim to help.
+            _ if self.durable.is_some() => false,
             1..=PUMP_BYTES_MAX if self.is_connected() => self.memory.account().is_greedy(budget),
             1..=PUMP_BYTES_MAX => self.memory.account().is_nearly_greedy(budget),
-            bytes => {
-                !self.active.queue.is_compact(budget.limit()) && self.memory.account().is_crowded_by(budget, bytes)
-            }
+            bytes => self.memory.account().is_crowded_by(budget, bytes),
         }
     }
 

@@ -112,7 +112,7 @@ fn losses(plane: &Plane) -> Option<String> {
         .collect();
     let named: u64 = queues.iter().take(LOSSES_NAMED_MAX).map(|queue| queue.counts.lost).sum();
     let others = plane.drops.get(Reason::Damaged).saturating_sub(named);
-    parts.extend((others > 0).then(|| format!("{others} of sessions and others")));
+    parts.extend((others > 0).then(|| format!("{others} of sessions, retained messages and others")));
     let what = if plane.node.cluster().is_some() { "lost at this node, unless others have copies" } else { "lost" };
     (!parts.is_empty()).then(|| format!("messages {what}: {}", parts.join(", ")))
 }

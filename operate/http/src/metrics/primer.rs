@@ -57,7 +57,7 @@ const RULES: [Column; 9] = [
 ];
 
 /// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
-const ALARMS: [&str; 26] = [
+const ALARMS: [&str; 28] = [
     "bridge_down",
     "bridge_full",
     "bridge_refused",
@@ -68,6 +68,7 @@ const ALARMS: [&str; 26] = [
     "log_diverged",
     "store",
     "disk",
+    "disk_limit",
     "memory",
     "node",
     "node_copied",
@@ -82,6 +83,7 @@ const ALARMS: [&str; 26] = [
     "queue_fills",
     "queue_stalls",
     "queue_unattended",
+    "key_blocked",
     "dead_letters",
     "two_devices",
 ];

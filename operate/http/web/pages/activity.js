@@ -144,6 +144,7 @@ function queueNote({ severity, name, queue, text }) {
     queue_fills: row?.full_in_ms ? `full in ${span(row.full_in_ms)}` : 'nearly full',
     queue_unattended: 'no consumer',
     queue_stalls: 'stalled',
+    key_blocked: 'key blocked',
     queue_lags: `${span(row?.oldest_ms)} behind`,
   };
   if (row && name === 'dead_letters') return trouble(severity, plural(row.messages, 'dead letter'));

@@ -39,7 +39,8 @@ impl<T> Departure<T> {
             Self::Item(position, item) => (Some((position, Left::Item(item))), None),
             Self::Stored(span) => (None, Some(span)),
         };
-        item.into_iter().chain(span.into_iter().flat_map(Span::stubs).map(|stub| (stub.position, Left::Stub(stub))))
+        let stubs = span.into_iter().flat_map(|span| span.stubs_from(0));
+        item.into_iter().chain(stubs.map(|stub| (stub.position, Left::Stub(stub))))
     }
 }
 

@@ -112,7 +112,7 @@ fn what_is_lost_or_evicted_is_told() {
     }
     queue.page_out();
     assert!(queue.lose(Position(0)) && !queue.lose(Position(0)));
-    queue.evict_below(3);
+    queue.evict(&RangeSet::new(), &(0..3).into());
     assert_eq!(queue.take_dropped().evicted, 2);
     let left: Vec<u64> = queue.take_left().map(|(position, _)| position.0).collect();
     assert_eq!((left, queue.floor()), (vec![0, 1, 2], Position(3)));
@@ -127,7 +127,7 @@ fn an_earlier_incarnation_goes_on_where_it_was() {
         let stub = Stub::exact(Position(position), (position, 1), 1, u64::MAX);
         stubs.insert(stub);
     }
-    queue.restore(stubs);
+    queue.restore(stubs, Publishers::new());
     queue.skip_to(Position(20));
     let _ = queue.push(0, written(20)).unwrap();
     assert_eq!((queue.len(), queue.floor(), queue.last_position()), (5, Position(7), Position(20)));
@@ -213,7 +213,7 @@ proptest! {
                 }
                 Act::Ack(_) => {}
                 Act::Expire => queue.expire(now),
-                Act::Evict(below) => queue.evict_below(below),
+                Act::Evict(below) => queue.evict(&RangeSet::new(), &(below / 2..below).into()),
                 Act::Tick(by) => now += by,
             }
             left += queue.take_left().count();

@@ -1,16 +1,13 @@
-//! Stored messages as memory knows them: one [`Span`] stands for many neighbours
+//! Stored messages as memory knows them: one [`Span`] stands for many neighbors
 //! (docs/design/storage.md#long-backlogs).
 //!
-//! A span keeps sums and bounds. The [`Stub`] of a single message is derived from these, so it has the mean size, and
-//! a [`Tolerance`] for its place and its deadline. The record in the store has the exact values.
+//! A span keeps sums and bounds that do not depend on the order of its messages. The [`Stub`] of a single message is
+//! derived from these, so it has the mean size and the latest deadline. The record in the store has the exact values.
 
-use std::ops::Range;
+use primer_sets::Bitmap;
 
 use super::Position;
-use crate::{
-    limits::{SPAN_BYTES_MAX, SPAN_EXPIRY_MS_MAX, SPAN_REFERENCES_MAX},
-    message::hastened,
-};
+use crate::limits::{INEXACT_SPAN_PART, SPAN_BYTES_MAX, SPAN_SLACK_MAX};
 
 /// Reference to a message in a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,163 +16,123 @@ pub struct Stub {
     pub position: Position,
     /// Lowest place in the store that the message can have, in the store's own numbering.
     pub reference: u64,
+    /// Number of further places that it can have.
+    pub slack: u32,
     /// Length in the store, in bytes.
     pub len: u32,
     /// Bytes that the message is charged with.
     pub cost: u32,
     /// Latest deadline that the message can have, in the node's milliseconds.
     pub expires_at_ms: u64,
-    /// Distance of the true values from these bounds.
-    pub tolerance: Tolerance,
 }
 
-/// Greatest distance between the bounds in a [`Stub`] and the true values.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Tolerance {
-    /// Number of places behind [`Stub::reference`].
-    pub references: u16,
-    /// Time before [`Stub::expires_at_ms`].
-    pub expiry_ms: u16,
-}
-
-/// Messages that may be joined.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MergeKey {
-    /// Those with equal costs and deadlines. All statistics of the queue stay exact.
-    Equal,
-    /// Those with any costs and with near deadlines.
-    Similar,
-}
-
-/// Stored messages with consecutive positions.
-///
-/// Invariant: the message with the index `i` has at least the reference `all.reference + i`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Stored messages at nearby positions.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Span {
-    /// First position, sums of the sizes, and bounds for all messages.
-    pub all: Stub,
-    /// Number of messages, at least 1.
-    pub count: u16,
-}
-
-impl Tolerance {
-    /// Tolerance of exact values.
-    pub const NONE: Self = Self { references: 0, expiry_ms: 0 };
+    /// Positions of the messages: at least one, within [`Bitmap::WIDTH_MAX`].
+    pub positions: Bitmap,
+    /// Lowest place in the store that the first message can have. The bound rises by one with each position.
+    pub reference: u64,
+    /// Number of further places that each message can have.
+    pub slack: u32,
+    /// Total length in the store, in bytes.
+    pub len: u32,
+    /// Total bytes that the messages are charged with.
+    pub cost: u32,
+    /// Latest deadline of any message, in the node's milliseconds.
+    pub expires_at_ms: u64,
 }
 
 impl Stub {
     /// Creates the stub of a message whose reference and length in the store are known.
     #[must_use]
     pub const fn exact(position: Position, (reference, len): (u64, u32), cost: u32, expires_at_ms: u64) -> Self {
-        Self { position, reference, len, cost, expires_at_ms, tolerance: Tolerance::NONE }
-    }
-
-    /// Returns the deadline of the message, given the one in its record. The stub's bounds come first, because they
-    /// follow corrections of the clock.
-    #[must_use]
-    pub fn deadline_ms(&self, recorded_ms: u64) -> u64 {
-        recorded_ms.clamp(self.earliest_expiry_ms(), self.expires_at_ms)
-    }
-
-    const fn earliest_expiry_ms(&self) -> u64 {
-        self.expires_at_ms.saturating_sub(self.tolerance.expiry_ms as u64)
-    }
-}
-
-impl MergeKey {
-    /// Returns the merge key for a queue of so many messages.
-    pub(crate) const fn for_len(len: usize) -> Self {
-        if len > crate::limits::EXACT_MESSAGES_MAX { Self::Similar } else { Self::Equal }
+        Self { position, reference, slack: 0, len, cost, expires_at_ms }
     }
 }
 
 impl From<Stub> for Span {
-    fn from(stub: Stub) -> Self {
-        Self { all: stub, count: 1 }
+    fn from(Stub { position, reference, slack, len, cost, expires_at_ms }: Stub) -> Self {
+        Self { positions: Bitmap::run(position.0, 1), reference, slack, len, cost, expires_at_ms }
     }
 }
 
 impl Span {
-    /// Appends the next messages, unless the result would be too large or too vague. Returns true on success.
-    pub(crate) fn join(&mut self, next: &Self, merge_key: MergeKey) -> bool {
-        self.joined(next, merge_key).map(|both| *self = both).is_some()
+    /// Returns the message at one of the span's positions. The sizes of all stubs add up to those of the span.
+    #[must_use]
+    pub fn stub(&self, position: u64) -> Stub {
+        let (rank, count) = (self.positions.rank(position), self.positions.len());
+        let share = |sum: u32| (u64::from(sum) * (rank + 1) / count - u64::from(sum) * rank / count) as u32;
+        Stub {
+            position: Position(position),
+            reference: self.reference + (position - self.positions.first()),
+            slack: self.slack,
+            len: share(self.len),
+            cost: share(self.cost),
+            expires_at_ms: self.expires_at_ms,
+        }
     }
 
-    /// Brings the deadlines nearer.
-    pub(crate) const fn hasten_expiry(&mut self, by_ms: i64) {
-        self.all.expires_at_ms = hastened(self.all.expires_at_ms, by_ms);
+    /// Returns the messages at or after a position.
+    pub(crate) fn stubs_from(self, from: u64) -> impl Iterator<Item = Stub> {
+        let mut next = from;
+        std::iter::from_fn(move || {
+            let position = self.positions.first_from(next)?;
+            next = position + 1;
+            Some(self.stub(position))
+        })
     }
 
-    pub(crate) const fn positions(&self) -> Range<u64> {
-        self.all.position.0..self.all.position.0 + self.count as u64
+    pub(crate) fn count(&self) -> usize {
+        self.positions.len() as usize
     }
 
-    /// Returns the messages at some of the span's positions. The sums of adjacent parts add up to those of the span.
-    pub(crate) fn part(&self, positions: Range<u64>) -> Self {
-        let own = self.positions();
-        let is_part = own.start <= positions.start && positions.start < positions.end && positions.end <= own.end;
-        assert!(is_part, "a part has some messages of its span");
-        let from = positions.start - own.start;
-        let to = positions.end - own.start;
-        let share = |sum: u32| {
-            let before = |index: u64| u64::from(sum) * index / u64::from(self.count);
-            (before(to) - before(from)) as u32
+    /// Divides the span into the messages at some positions and the rest. Their sizes add up to those of the span.
+    pub(crate) fn partition(&self, positions: &Bitmap) -> (Option<Self>, Option<Self>) {
+        let selected = self.positions.intersection(positions);
+        let mut rest = self.positions.clone();
+        rest.subtract(&selected);
+        let share = |sum: u32| (u64::from(sum) * selected.len() / self.positions.len()) as u32;
+        let (len, cost) = (share(self.len), share(self.cost));
+        let part = |positions: Bitmap, len: u32, cost: u32| {
+            let reference = self.reference + (positions.first_from(0)? - self.positions.first());
+            Some(Self { positions, reference, len, cost, ..*self })
         };
-        let all = Stub {
-            position: Position(positions.start),
-            reference: self.all.reference + from,
-            len: share(self.all.len),
-            cost: share(self.all.cost),
-            ..self.all
-        };
-        Self { all, count: (to - from) as u16 }
+        (part(selected, len, cost), part(rest, self.len - len, self.cost - cost))
     }
 
-    /// Returns the message at one of the span's positions.
-    pub(crate) fn stub(&self, position: u64) -> Stub {
-        self.part(position..position + 1).all
+    /// Divides the span into the messages before a position and the rest.
+    pub(crate) fn split_at(&self, position: u64) -> (Option<Self>, Option<Self>) {
+        self.partition(&(0..position).into())
     }
 
-    pub(crate) fn stubs(self) -> impl Iterator<Item = Stub> {
-        self.positions().map(move |position| self.stub(position))
+    /// Appends later messages of a backlog that has `backlog_len` in all, unless the result would be too large or too
+    /// vague. Returns true on success.
+    pub(crate) fn join(&mut self, next: &Self, backlog_len: usize) -> bool {
+        self.try_join(next, backlog_len).is_some()
     }
 
-    /// Returns the positions of the messages that may be stored before `reference`.
-    pub(crate) fn stored_before(&self, reference: u64) -> Range<u64> {
-        let first = self.all.position.0;
-        first..first + reference.saturating_sub(self.all.reference).min(self.count.into())
-    }
-
-    /// Calls `show` with the probable reference and the length of each message, until it returns false.
-    pub(crate) fn show_each(&self, show: &mut impl FnMut(u64, u32) -> bool) {
-        let spread = |index: u64| u64::from(self.all.tolerance.references) * index / u64::from(self.count.max(2) - 1);
-        (0..).zip(self.stubs()).all(|(index, stub)| show(stub.reference + spread(index), stub.len));
-    }
-
-    fn joined(&self, next: &Self, merge_key: MergeKey) -> Option<Self> {
-        let [own, other] = [self.all, next.all];
-        let has_same_cost =
-            u64::from(own.cost) * u64::from(next.count) == u64::from(other.cost) * u64::from(self.count);
-        let is_equal = has_same_cost && own.expires_at_ms == other.expires_at_ms;
-        if self.positions().end != other.position.0 || (merge_key == MergeKey::Equal && !is_equal) {
+    fn try_join(&mut self, next: &Self, backlog_len: usize) -> Option<()> {
+        let (count, next_count) = (self.positions.len(), next.positions.len());
+        let has_same_cost = u64::from(self.cost) * next_count == u64::from(next.cost) * count;
+        let is_exact = has_same_cost && self.expires_at_ms == next.expires_at_ms;
+        let is_near = next.positions.last() - self.positions.first() < Bitmap::WIDTH_MAX;
+        if !is_near || (!is_exact && count + next_count > (backlog_len / INEXACT_SPAN_PART) as u64) {
             return None;
         }
-        // Reference that the first message would have if the next ones reached back to it.
-        let other_reference = other.reference.checked_sub(self.count.into())?;
-        let reference = own.reference.min(other_reference);
-        let own_last = own.reference + u64::from(own.tolerance.references);
-        let other_last = other_reference + u64::from(other.tolerance.references);
-        let expires_at_ms = own.expires_at_ms.max(other.expires_at_ms);
-        let earliest_ms = own.earliest_expiry_ms().min(other.earliest_expiry_ms());
-        let at_most = |value: u64, max: u16| u16::try_from(value).ok().filter(|value| *value <= max);
-        let tolerance = Tolerance {
-            references: at_most(own_last.max(other_last) - reference, SPAN_REFERENCES_MAX)?,
-            expiry_ms: at_most(expires_at_ms - earliest_ms, SPAN_EXPIRY_MS_MAX)?,
-        };
-        let len = own.len.checked_add(other.len)?;
-        let cost = own.cost.checked_add(other.cost).filter(|cost| *cost <= SPAN_BYTES_MAX)?;
-        let all = Stub { position: own.position, reference, len, cost, expires_at_ms, tolerance };
-        Some(Self { all, count: self.count.checked_add(next.count)? })
+        // The reference that the first message would have if the next ones reached back to it.
+        let next_reference = next.reference.checked_sub(next.positions.first() - self.positions.first())?;
+        let reference = self.reference.min(next_reference);
+        let highest = (self.reference + u64::from(self.slack)).max(next_reference + u64::from(next.slack));
+        let slack = u32::try_from(highest - reference).ok().filter(|slack| *slack <= SPAN_SLACK_MAX)?;
+        let len = self.len.checked_add(next.len)?;
+        self.cost = self.cost.checked_add(next.cost).filter(|cost| *cost <= SPAN_BYTES_MAX)?;
+        self.positions.add(&next.positions);
+        self.reference = reference;
+        self.slack = slack;
+        self.len = len;
+        self.expires_at_ms = self.expires_at_ms.max(next.expires_at_ms);
+        Some(())
     }
 }
 
@@ -184,40 +141,42 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::message::NEVER_MS;
-
-    fn stub(position: u64, reference: u64, cost: u32, expires_at_ms: u64) -> Stub {
-        Stub::exact(Position(position), (reference, cost), cost, expires_at_ms)
-    }
 
     proptest! {
         #[test]
-        fn a_span_bounds_each_of_its_messages_and_keeps_their_sum(
-            messages in prop::collection::vec((0..6_000_u64, 1..900_u32, 0..90_000_u64), 1..40),
+        fn span_bounds_each_message_and_keeps_total_cost(
+            messages in prop::collection::vec((1..300_u64, 0..3_000_000_u64, 1..900_u32, 0..90_000_u64), 1..40),
+            cut in 0..6_000_u64,
         ) {
-            let exact: Vec<Stub> =
-                (0..).zip(messages).map(|(position, (at, cost, expiry))| stub(position, at, cost, expiry)).collect();
+            let mut position = 0;
+            let exact: Vec<Stub> = messages.into_iter().map(|(step, reference, cost, expires_at_ms)| {
+                position += step;
+                Stub::exact(Position(position), (reference, cost), cost, expires_at_ms)
+            }).collect();
             let mut spans: Vec<Span> = Vec::new();
             for stub in &exact {
-                if !spans.last_mut().is_some_and(|last| last.join(&Span::from(*stub), MergeKey::Similar)) {
+                if !spans.last_mut().is_some_and(|last| last.join(&Span::from(*stub), usize::MAX)) {
                     spans.push(Span::from(*stub));
                 }
             }
-            let derived: Vec<Stub> = spans.into_iter().flat_map(Span::stubs).collect();
+            let parts = spans.iter().flat_map(|span| <[_; 2]>::from(span.split_at(cut))).flatten();
+            let derived: Vec<Stub> = parts.flat_map(|span| span.stubs_from(0)).collect();
             let cost = |stubs: &[Stub]| stubs.iter().map(|stub| stub.cost).sum::<u32>();
             prop_assert_eq!((derived.len(), cost(&derived)), (exact.len(), cost(&exact)));
             for (derived, exact) in derived.iter().zip(&exact) {
-                let references = derived.reference..=derived.reference + u64::from(derived.tolerance.references);
-                prop_assert!(references.contains(&exact.reference));
-                prop_assert_eq!(derived.deadline_ms(exact.expires_at_ms), exact.expires_at_ms);
+                prop_assert_eq!(derived.position, exact.position);
+                prop_assert!((derived.reference..=derived.reference + u64::from(derived.slack)).contains(&exact.reference));
+                prop_assert!(derived.expires_at_ms >= exact.expires_at_ms);
             }
         }
     }
 
     #[test]
-    fn a_message_that_expires_never_joins_one_that_does_not() {
-        let mut span = Span::from(stub(0, 1, 5, NEVER_MS));
-        assert!(!span.join(&stub(1, 2, 5, 9_000).into(), MergeKey::Similar));
-        assert!(span.join(&stub(1, 2, 5, NEVER_MS).into(), MergeKey::Equal));
+    fn short_backlog_keeps_exact_deadlines() {
+        let stub =
+            |position, expires_at_ms| Span::from(Stub::exact(Position(position), (position, 5), 5, expires_at_ms));
+        assert!(!stub(0, 8_000).join(&stub(1, 9_000), 2 * INEXACT_SPAN_PART - 1));
+        assert!(stub(0, 8_000).join(&stub(1, 9_000), 2 * INEXACT_SPAN_PART));
+        assert!(stub(0, 9_000).join(&stub(1, 9_000), 2));
     }
 }

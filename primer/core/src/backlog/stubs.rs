@@ -3,59 +3,67 @@
 //! Most messages come at the back and go at the front. In a cluster, a merge also adds and removes many in the middle of
 //! a long backlog. The list of spans is therefore in chunks, and a change moves the spans of one chunk.
 
-use std::{collections::VecDeque, ops::Range};
+use std::collections::VecDeque;
 
-use super::{
-    Position, Stub,
-    span::{MergeKey, Span},
-};
+use primer_sets::Bitmap;
 
-/// Number of spans at which a chunk is divided: 48 KiB.
+use super::{Position, Span, Stub};
+use crate::publishers::Publishers;
+
+/// Number of spans at which a chunk is divided: 56 KiB.
 const CHUNK_LEN_MAX: usize = 1024;
 
 /// Set of stored messages, by position. Its memory grows with the number of [spans](Span), and not of messages.
 #[derive(Debug, Default)]
 pub struct Stubs {
-    /// No chunk is empty.
+    /// No chunk is empty, and the bounds of the spans do not overlap.
     chunks: VecDeque<VecDeque<Span>>,
     spans: usize,
+    /// Lowest number of spans since they were last joined.
+    folded: usize,
     len: usize,
     /// Sum of the costs.
     bytes: usize,
+    /// Memory of the spans' bitmaps.
+    heap_bytes: usize,
 }
 
 impl Stubs {
-    /// Adds a message or a span, unless one of its positions is taken.
+    /// Adds a message or a span, except at positions that are taken.
     pub fn insert(&mut self, messages: impl Into<Span>) {
-        let mut span: Span = messages.into();
-        let place = self.place_of(span.all.position);
-        if place.is_some_and(|(at, index)| self.chunks[at][index].all.position.0 < span.positions().end) {
-            return;
+        let mut rest = Some(messages.into());
+        while let Some(span) = rest.take() {
+            let first = span.positions.first();
+            let place = self.place_of(first);
+            let Some((at, index)) = place else {
+                self.insert_apart(None, span);
+                break;
+            };
+            let next = &self.chunks[at][index].positions;
+            if next.contains(first) {
+                rest = span.partition(next).1;
+            } else if next.first() < first {
+                let (before, after) = self.remove_span(at, index).split_at(first);
+                for part in [after, before].into_iter().flatten() {
+                    self.insert_span(self.place_of(part.positions.first()), part);
+                }
+                rest = Some(span);
+            } else {
+                let (before, after) = span.split_at(next.first());
+                before.into_iter().for_each(|before| self.insert_apart(place, before));
+                rest = after;
+            }
         }
-        self.len += usize::from(span.count);
-        self.bytes += span.all.cost as usize;
-        if self.chunks.is_empty() {
-            self.chunks = [VecDeque::with_capacity(1)].into();
-        }
-        let last = self.chunks.len() - 1;
-        let (at, index) = place.unwrap_or((last, self.chunks[last].len()));
-        let merge_key = MergeKey::for_len(self.len);
-        let chunk = &mut self.chunks[at];
-        if chunk.get(index).is_some_and(|next| span.join(next, merge_key)) {
-            chunk.remove(index);
-            self.spans -= 1;
-        }
-        let before = index.checked_sub(1).and_then(|before| chunk.get_mut(before));
-        if !before.is_some_and(|before| before.join(&span, merge_key)) {
-            self.insert_span(at, index, span);
+        // Spans that had to stay apart in a shorter backlog may fit together now.
+        if self.spans > self.folded + self.folded / 2 + 4 {
+            self.fold();
         }
     }
 
     /// Removes and returns the message at a position.
     pub fn remove(&mut self, position: Position) -> Option<Stub> {
-        let (at, index) = self.place_of(position)?;
-        let is_there = self.chunks[at][index].all.position <= position;
-        is_there.then(|| self.remove_part(at, index, position.0..position.0 + 1).all)
+        let (at, index) = self.place_of(position.0)?;
+        Some(self.remove_part(at, index, &Bitmap::run(position.0, 1), None)?.stub(position.0))
     }
 
     /// Returns the number of messages.
@@ -74,48 +82,39 @@ impl Stubs {
     #[must_use]
     pub fn first(&self) -> Option<Stub> {
         let span = self.chunks.front()?.front()?;
-        Some(span.stub(span.all.position.0))
+        Some(span.stub(span.positions.first()))
     }
 
     /// Returns the first message that has at least this position.
     #[must_use]
     pub fn first_from(&self, position: Position) -> Option<Stub> {
-        let (at, index) = self.place_of(position)?;
+        let (at, index) = self.place_of(position.0)?;
         let span = &self.chunks[at][index];
-        Some(span.stub(position.max(span.all.position).0))
+        Some(span.stub(span.positions.first_from(position.0)?))
     }
 
     /// Returns all messages, in order.
     pub fn iter(&self) -> impl Iterator<Item = Stub> {
-        self.spans().copied().flat_map(Span::stubs)
+        self.spans().flat_map(|span| span.clone().stubs_from(0))
     }
 
-    /// Removes messages of the first span: at most `count_max`, and no more than it takes to free `bytes`.
-    pub(super) fn pop_first(&mut self, count_max: usize, bytes: usize) -> Option<Span> {
-        let span = self.chunks.front()?.front()?;
-        let mean = (span.all.cost as usize).div_ceil(span.count.into()).max(1);
-        let count = bytes.div_ceil(mean).min(count_max).min(span.count.into());
-        let first = span.all.position.0;
-        Some(self.remove_part(0, 0, first..first + count as u64))
-    }
-
-    /// Removes and returns those messages of each span that are below the position which `end_of` returns for it.
-    pub(super) fn remove_fronts(&mut self, mut end_of: impl FnMut(&Span) -> u64) -> Vec<Span> {
+    /// Removes and returns the messages of each span at the positions that `select` returns for it.
+    pub(super) fn remove_selected(
+        &mut self,
+        publishers: &Publishers,
+        mut select: impl FnMut(&Span) -> Bitmap,
+    ) -> Vec<Span> {
         let mut removed = Vec::new();
-        for chunk in &mut self.chunks {
-            chunk.retain_mut(|span| {
-                let Range { start, end } = span.positions();
-                let cut = end_of(span).clamp(start, end);
-                removed.extend((start < cut).then(|| span.part(start..cut)));
-                if cut < end {
-                    *span = span.part(cut..end);
-                }
-                cut < end
-            });
+        let mut next = 0;
+        while let Some((at, index)) = self.place_of(next) {
+            let span = &self.chunks[at][index];
+            next = span.positions.end();
+            let positions = select(span);
+            if !positions.is_empty() {
+                let cost = publishers.cost_of(&positions, &span.positions, span.cost);
+                removed.extend(self.remove_part(at, index, &positions, Some(cost)));
+            }
         }
-        self.chunks.retain(|chunk| !chunk.is_empty());
-        self.spans = self.chunks.iter().map(VecDeque::len).sum();
-        removed.iter().for_each(|span| self.discount(span));
         removed
     }
 
@@ -132,16 +131,52 @@ impl Stubs {
         self.bytes
     }
 
-    pub(super) const fn is_folded(&self) -> bool {
-        self.len > self.spans * crate::limits::COMPACT_MESSAGES_MIN
-    }
-
     pub(super) const fn memory(&self) -> usize {
-        self.spans * size_of::<Span>()
+        self.spans * size_of::<Span>() + self.heap_bytes
     }
 
-    fn insert_span(&mut self, at: usize, index: usize, span: Span) {
+    /// Joins all neighbors that fit together.
+    fn fold(&mut self) {
+        let Self { chunks, len, .. } = std::mem::take(self);
+        let mut open: Option<Span> = None;
+        for span in chunks.into_iter().flatten() {
+            if !open.as_mut().is_some_and(|open| open.join(&span, len)) {
+                open.replace(span).into_iter().for_each(|closed| self.insert_span(None, closed));
+            }
+        }
+        open.into_iter().for_each(|last| self.insert_span(None, last));
+        self.folded = self.spans;
+    }
+
+    /// Adds a span whose bounds overlap no other, and joins it with the one before if possible. `next` is the place of
+    /// the span after it.
+    fn insert_apart(&mut self, next: Option<(usize, usize)>, span: Span) {
+        let backlog_len = self.len + span.count();
+        let before = match next {
+            Some((at, index)) => index.checked_sub(1).map(|before| &mut self.chunks[at][before]),
+            None => self.chunks.back_mut().and_then(VecDeque::back_mut),
+        };
+        let Some(before) = before else { return self.insert_span(next, span) };
+        let heap_bytes = before.positions.heap_bytes();
+        if !before.join(&span, backlog_len) {
+            return self.insert_span(next, span);
+        }
+        self.heap_bytes = self.heap_bytes + before.positions.heap_bytes() - heap_bytes;
+        self.len = backlog_len;
+        self.bytes += span.cost as usize;
+    }
+
+    /// Adds a span before the one at a place, or at the end.
+    fn insert_span(&mut self, next: Option<(usize, usize)>, span: Span) {
         self.spans += 1;
+        self.len += span.count();
+        self.bytes += span.cost as usize;
+        self.heap_bytes += span.positions.heap_bytes();
+        if self.chunks.is_empty() {
+            self.chunks = [VecDeque::with_capacity(1)].into();
+        }
+        let last = self.chunks.len() - 1;
+        let (at, index) = next.unwrap_or((last, self.chunks[last].len()));
         let chunk = &mut self.chunks[at];
         chunk.insert(index, span);
         if chunk.len() == CHUNK_LEN_MAX {
@@ -151,35 +186,37 @@ impl Stubs {
         }
     }
 
-    /// Removes some positions of the span at an index of a chunk.
-    fn remove_part(&mut self, at: usize, index: usize, positions: Range<u64>) -> Span {
-        let span = self.chunks[at][index];
-        let Range { start, end } = span.positions();
-        let before = (start < positions.start).then(|| span.part(start..positions.start));
-        let after = (positions.end < end).then(|| span.part(positions.end..end));
-        if let Some(rest) = before.or(after) {
-            self.chunks[at][index] = rest;
-            before.and(after).into_iter().for_each(|after| self.insert_span(at, index + 1, after));
-        } else {
-            self.chunks[at].remove(index);
-            self.spans -= 1;
-            if self.chunks[at].is_empty() {
-                self.chunks.remove(at);
-            }
+    fn remove_span(&mut self, at: usize, index: usize) -> Span {
+        let span = self.chunks[at].remove(index).expect("the span was just found");
+        if self.chunks[at].is_empty() {
+            self.chunks.remove(at);
         }
-        let removed = span.part(positions);
-        self.discount(&removed);
-        removed
+        self.spans -= 1;
+        self.folded = self.folded.min(self.spans);
+        self.len -= span.count();
+        self.bytes -= span.cost as usize;
+        self.heap_bytes -= span.positions.heap_bytes();
+        span
     }
 
-    fn discount(&mut self, span: &Span) {
-        self.len -= usize::from(span.count);
-        self.bytes -= span.all.cost as usize;
+    /// Removes some positions of the span at an index of a chunk. Without a `cost`, they have the mean one.
+    fn remove_part(&mut self, at: usize, index: usize, positions: &Bitmap, cost: Option<u32>) -> Option<Span> {
+        let span = &mut self.chunks[at][index];
+        let (removed, rest) = span.partition(positions);
+        let mut removed = removed?;
+        let Some(mut rest) = rest else { return Some(self.remove_span(at, index)) };
+        removed.cost = cost.unwrap_or(removed.cost);
+        rest.cost = span.cost - removed.cost;
+        self.heap_bytes = self.heap_bytes + rest.positions.heap_bytes() - span.positions.heap_bytes();
+        self.len -= removed.count();
+        self.bytes -= removed.cost as usize;
+        *span = rest;
+        Some(removed)
     }
 
     /// Returns chunk and index of the first span that has at least this position.
-    fn place_of(&self, position: Position) -> Option<(usize, usize)> {
-        let is_before = |span: &Span| span.positions().end <= position.0;
+    fn place_of(&self, position: u64) -> Option<(usize, usize)> {
+        let is_before = |span: &Span| span.positions.end() <= position;
         let is_chunk_before = |chunk: &VecDeque<Span>| chunk.back().is_some_and(is_before);
         if self.chunks.back().is_none_or(is_chunk_before) {
             return None;
@@ -217,7 +254,8 @@ mod tests {
         let mut stubs = Stubs::default();
         let mut model = BTreeSet::new();
         for at in scattered(1_237) {
-            stubs.insert(Stub::exact(Position(2 * at), (at, 1), 3, 0));
+            // The references are too far apart for a common span.
+            stubs.insert(Stub::exact(Position(2 * at), (at << 32, 1), 3, 0));
             model.insert(2 * at);
         }
         assert!(stubs.chunks.len() > 4 && stubs.chunks.iter().all(|chunk| chunk.len() <= CHUNK_LEN_MAX));
@@ -226,7 +264,7 @@ mod tests {
             let next = stubs.first_from(Position(2 * at + 1)).map(|stub| stub.position.0);
             assert_eq!(next, model.range(2 * at + 1..).next().copied());
             assert_eq!(stubs.remove(Position(2 * at + 1)), None);
-            assert_eq!(stubs.remove(Position(2 * at)).map(|stub| stub.reference), Some(at));
+            assert_eq!(stubs.remove(Position(2 * at)).map(|stub| stub.reference), Some(at << 32));
             model.remove(&(2 * at));
             assert_eq!((stubs.len(), stubs.bytes()), (model.len(), 3 * model.len()));
         }

@@ -1,4 +1,4 @@
-//! Messages with a delay: scheduled messages, and messages with a retry delay.
+//! Messages with a time of their own: scheduled messages, and retries that hold their key.
 
 use std::collections::BTreeMap;
 

@@ -8,8 +8,10 @@ use super::{
     group::{ConsumerGroup, Lease},
     keys::{Age, Keys},
     priority_list::Slot,
+    retries::Retries,
     tracker::Tracker,
 };
+use crate::limits::LOAD_WINDOW;
 
 /// A message that can be delivered now.
 struct Ready<T> {
@@ -36,12 +38,35 @@ pub(super) struct Dispatcher<'q, T> {
     pub(super) now_ms: u64,
     /// See [`Terms::deliveries_max`](super::Terms::deliveries_max).
     pub(super) deliveries_max: u32,
+    /// See [`Queue::limit_keys`](super::Queue::limit_keys).
+    pub(super) keys_bytes_max: usize,
 }
 
 impl<T: Content> Dispatcher<'_, T> {
     /// Dispatches as long as there are messages and credit.
     pub(super) fn run(mut self) {
-        while self.has_taker() && self.dispatch_one() {}
+        while self.has_taker() {
+            self.return_due_retries();
+            if !self.dispatch_one() && !self.retries_mut().is_some_and(Retries::resume) {
+                return;
+            }
+        }
+    }
+
+    /// Returns some retries whose delay has ended to the group. Those that are only in the store are loaded first.
+    #[inline]
+    fn return_due_retries(&mut self) {
+        while let Some(group) = self.tracker.groups.get_mut(self.slot)
+            && let Some(retries) = &mut group.retries
+            && group.returned.len() + group.unloaded.len() < 2 * LOAD_WINDOW
+            && let Some((position, attempts)) = retries.pop_due()
+        {
+            if self.tracker.messages.is_cold(position) && self.tracker.messages.wants(self.slot, position) {
+                group.unloaded.insert(position, attempts);
+            } else {
+                self.tracker.give_back(self.slot, position, attempts, None);
+            }
+        }
     }
 
     fn has_taker(&self) -> bool {
@@ -73,29 +98,47 @@ impl<T: Content> Dispatcher<'_, T> {
                 (None, None) => return None,
             };
             if takes_returned {
-                let group = self.group_mut()?;
-                let (rank, attempts) = group.returned.pop_first()?;
-                match self.look(rank.1, attempts) {
+                match self.look_at_returned()? {
                     Look::Ready(ready) => return Some(ready),
-                    Look::Cold => {
-                        self.group_mut()?.returned.insert(rank, attempts);
-                        return None;
-                    }
-                    Look::Not => {}
+                    Look::Cold => return None,
+                    Look::Not => continue,
                 }
-                continue;
             }
             let (list, position) = fresh?;
-            let look = self.look_in(list, position, Attempts::default());
-            if !matches!(look, Look::Cold) {
-                *self.group_mut()?.cursors.get_mut(list)? = position + 1;
-            }
-            match look {
+            match self.look_at_fresh(list, position)? {
                 Look::Ready(ready) => return Some(ready),
                 Look::Cold => return None,
                 Look::Not => {}
             }
         }
+    }
+
+    /// Takes the first returned message. A message that is only in the store stays, and is requested with the next ones.
+    fn look_at_returned(&mut self) -> Option<Look<T>> {
+        let (rank, attempts) = self.group_mut()?.returned.pop_first()?;
+        let look = self.look(rank.1, attempts);
+        if matches!(look, Look::Cold) {
+            let Tracker { messages, groups, .. } = self.tracker;
+            let returned = &mut groups.get_mut(self.slot)?.returned;
+            returned.insert(rank, attempts);
+            if messages.can_ask_for(rank.1) {
+                messages.ask_for(returned.keys().map(|(_, position)| *position).take(LOAD_WINDOW), LOAD_WINDOW);
+            }
+        }
+        Some(look)
+    }
+
+    /// Moves the cursor past a message that has never been dispatched. A message that is only in the store stays, and is
+    /// requested with the next ones.
+    fn look_at_fresh(&mut self, list: usize, position: u64) -> Option<Look<T>> {
+        let look = self.look_in(list, position, Attempts::default());
+        if matches!(look, Look::Cold) {
+            self.tracker.messages.ask_for_next(list, position);
+        } else {
+            *self.group_mut()?.cursors.get_mut(list)? = position + 1;
+            self.retries_mut().into_iter().for_each(Retries::note_first_delivery);
+        }
+        Some(look)
     }
 
     /// Returns the list and the position of the first message, by priority, that has never been dispatched to a group.
@@ -108,10 +151,10 @@ impl<T: Content> Dispatcher<'_, T> {
             let mut index = list.index(*cursor);
             while let Some(entry) = list.at(index) {
                 if entry.wanted & bit != 0 {
-                    *cursor = entry.position.max(*cursor);
+                    *cursor = entry.positions.first_from(*cursor)?;
                     return Some((at, *cursor));
                 }
-                *cursor = entry.positions().end;
+                *cursor = entry.positions.end();
                 index += 1;
             }
         }
@@ -134,8 +177,8 @@ impl<T: Content> Dispatcher<'_, T> {
             return Look::Not;
         }
         let is_expired = self.now_ms > entry.expires_at_ms;
-        if is_expired && entry.count > 1 {
-            self.tracker.finish_all(self.slot, entry.positions(), EndReason::Expired);
+        if is_expired && !entry.is_single() {
+            self.tracker.finish_all(self.slot, &entry.positions.clone(), EndReason::Expired);
             return Look::Not;
         }
         let mut attempts = attempts;
@@ -174,16 +217,7 @@ impl<T: Content> Dispatcher<'_, T> {
             }
             return Look::Not;
         }
-        let Some(item) = item else {
-            self.tracker.messages.ask_for(list, position);
-            return Look::Cold;
-        };
-        if let Some(group) = self.group_mut()
-            && !group.attempts_before.is_empty()
-        {
-            group.attempts_before.remove(&position);
-        }
-        Look::Ready(Ready { position, attempts, item })
+        item.map_or(Look::Cold, |item| Look::Ready(Ready { position, attempts, item }))
     }
 
     /// Delivers a message to a consumer. A suspect goes back to its place if the consumer holds other messages.
@@ -199,6 +233,9 @@ impl<T: Content> Dispatcher<'_, T> {
             return;
         }
         *self.next_lease += 1;
+        if !group.attempts_before.is_empty() {
+            group.attempts_before.remove(&position);
+        }
         if is_once {
             // The message keeps its credit until it is taken, however long that takes.
             group.with_window(consumer, |window| window.extend(self.now_ms, lease, Some(u64::MAX)));
@@ -224,6 +261,10 @@ impl<T: Content> Dispatcher<'_, T> {
 
     fn group_mut(&mut self) -> Option<&mut ConsumerGroup> {
         self.tracker.groups.get_mut(self.slot)
+    }
+
+    fn retries_mut(&mut self) -> Option<&mut Retries> {
+        self.group_mut()?.retries.as_deref_mut()
     }
 }
 
@@ -259,6 +300,7 @@ impl<T: Content> Dispatcher<'_, T> {
                         return true;
                     }
                     Some(_) => {
+                        self.ask_for_key(key, LOAD_WINDOW.div_ceil(parked));
                         if let Some(keys) = self.keys_mut() {
                             keys.park(key, Some(consumer));
                         }
@@ -268,6 +310,15 @@ impl<T: Content> Dispatcher<'_, T> {
             }
         }
         false
+    }
+
+    /// Requests the next messages of a key from the store.
+    fn ask_for_key(&mut self, key: u64, count: usize) {
+        let Tracker { messages, groups, .. } = self.tracker;
+        let Some(known) = groups.keys_mut(self.slot).and_then(|keys| keys.busy.get(&key)) else { return };
+        if known.waiting().next().is_some_and(|first| messages.can_ask_for(first)) {
+            messages.ask_for(known.waiting().take(count), LOAD_WINDOW);
+        }
     }
 
     /// Returns the first message of a key that the group still needs. Returns `None` if there is none; the key is not
@@ -292,7 +343,7 @@ impl<T: Content> Dispatcher<'_, T> {
             if self.is_aside_full() {
                 return false;
             }
-            let ready = match self.next_in_list() {
+            let ready = match self.next_fresh().and_then(|(list, position)| self.look_at_fresh(list, position)) {
                 Some(Look::Ready(ready)) => ready,
                 Some(Look::Not) => continue,
                 Some(Look::Cold) | None => return false,
@@ -308,18 +359,7 @@ impl<T: Content> Dispatcher<'_, T> {
     fn is_aside_full(&mut self) -> bool {
         let Tracker { messages, groups, .. } = self.tracker;
         let Some(keys) = groups.keys_mut(self.slot) else { return true };
-        keys.is_full(|position| messages.wants(self.slot, position))
-    }
-
-    /// Returns the next message that has never been dispatched. Moves the cursor past the message, unless the message
-    /// has to be loaded first.
-    fn next_in_list(&mut self) -> Option<Look<T>> {
-        let (list, position) = self.next_fresh()?;
-        let look = self.look_in(list, position, Attempts::default());
-        if !matches!(look, Look::Cold) {
-            *self.group_mut()?.cursors.get_mut(list)? = position + 1;
-        }
-        Some(look)
+        keys.is_full(self.keys_bytes_max, |position| messages.wants(self.slot, position))
     }
 
     /// Dispatches a message or sets the message aside for its key. Returns true if the message was dispatched.
@@ -346,13 +386,9 @@ impl<T: Content> Dispatcher<'_, T> {
     /// Returns the next returned message whose key was not known.
     fn next_returned(&mut self) -> Option<Ready<T>> {
         loop {
-            let (rank, attempts) = self.group_mut()?.returned.pop_first()?;
-            match self.look(rank.1, attempts) {
+            match self.look_at_returned()? {
                 Look::Ready(ready) => return Some(ready),
-                Look::Cold => {
-                    self.group_mut()?.returned.insert(rank, attempts);
-                    return None;
-                }
+                Look::Cold => return None,
                 Look::Not => {}
             }
         }

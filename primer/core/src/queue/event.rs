@@ -1,6 +1,6 @@
 //! Events and counters: the reports of a queue to its owner.
 
-use std::ops::Range;
+use primer_sets::Bitmap;
 
 use super::{Attempts, ConsumerId, GroupId, LeaseId, Left, Position};
 
@@ -53,14 +53,14 @@ pub enum Event<T> {
         /// Group that has finished the messages.
         group: GroupId,
         /// Positions of the messages.
-        positions: Range<u64>,
+        positions: Bitmap,
         /// Reason.
         fate: EndReason,
     },
     /// Like [`Gone`](Self::Gone), for several stored messages. These never move to the dead letters.
     AllGone {
         /// Former positions of the messages.
-        positions: Range<u64>,
+        positions: Bitmap,
         /// Reason.
         fate: EndReason,
     },

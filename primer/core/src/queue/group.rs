@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::time::SteadyTime;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
+use primer_sets::Bitmap;
 
 use super::{
     Assignment, Attempts, ConsumerId, Credit, GroupId, LeaseId, OtherConsumers, Verdict, Window, delays::Delays,
-    keys::Keys,
+    keys::Keys, retries::Retries,
 };
 
 /// Delivery guarantee of a group.
@@ -120,8 +121,13 @@ pub(super) struct ConsumerGroup {
     pub(super) pending: usize,
     /// Messages to deliver again, with their earlier deliveries.
     pub(super) returned: BTreeMap<Rank, Attempts>,
+    /// Retries that are due, but only in the store. They join `returned` when they are loaded, so that no other message
+    /// waits for the read.
+    pub(super) unloaded: BTreeMap<u64, Attempts>,
     /// Messages that are not ready before a certain time.
     pub(super) delays: Delays,
+    /// Retries that have not reached `unloaded` or `returned`. Boxed, because most groups have none.
+    pub(super) retries: Option<Box<Retries>>,
     /// Leases by position.
     pub(super) leases: HashMap<u64, Lease, FixedState>,
     /// No window has a deadline before this time.
@@ -150,7 +156,9 @@ impl ConsumerGroup {
             cursors: vec![0; lists],
             pending: 0,
             returned: BTreeMap::new(),
+            unloaded: BTreeMap::new(),
             delays: Delays::default(),
+            retries: None,
             leases: HashMap::default(),
             soonest_ms: u64::MAX,
             first_lease,
@@ -281,21 +289,38 @@ impl ConsumerGroup {
     /// Removes a finished message from the lists of the group. Returns the key held by the message
     /// during a retry delay.
     pub(super) fn forget(&mut self, priority: u8, position: u64) -> Option<u64> {
-        if self.returned.is_empty() && self.delays.is_empty() && self.attempts_before.is_empty() {
+        self.forget_all(&Bitmap::run(position, 1));
+        if self.returned.is_empty() && self.delays.is_empty() {
             return None;
         }
         if !self.returned.is_empty() {
             self.returned.remove(&rank(priority, position));
         }
-        if !self.attempts_before.is_empty() {
-            self.attempts_before.remove(&position);
-        }
         let waiting = self.delays.remove(position)?;
         waiting.key.filter(|_| waiting.attempts.is_redelivery())
     }
 
+    /// Removes finished messages from those lists of the group whose messages need no entries of their own.
+    #[inline]
+    pub(super) fn forget_all(&mut self, positions: &Bitmap) {
+        let bounds = || positions.first()..positions.end();
+        if !self.attempts_before.is_empty() {
+            self.attempts_before.extract_if(bounds(), |position, _| positions.contains(*position)).for_each(drop);
+        }
+        if let Some(retries) = &mut self.retries {
+            retries.remove(positions);
+            self.unloaded.extract_if(bounds(), |position, _| positions.contains(*position)).for_each(drop);
+        }
+    }
+
+    /// Returns the number of messages that wait for a scheduled time or a retry delay.
+    pub(super) fn waiting_len(&self) -> usize {
+        self.delays.len() + self.retries.as_ref().map_or(0, |retries| retries.waiting_len())
+    }
+
     /// Releases memory that an idle group does not need.
     pub(super) fn shrink(&mut self) {
+        self.retries.take_if(|retries| retries.len() == 0 && self.unloaded.is_empty());
         if self.leases.is_empty() {
             self.leases = HashMap::default();
         }
@@ -331,12 +356,12 @@ impl ConsumerGroup {
         self.leases.contains_key(&position)
             || self.returned.contains_key(&rank(priority, position))
             || self.delays.contains(position)
-            || self.attempts_before.contains_key(&position)
     }
 
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
         let of_windows = (self.soonest_ms != u64::MAX).then_some(self.soonest_ms);
-        of_windows.into_iter().chain(self.delays.next_deadline_ms()).min()
+        let of_retries = self.retries.as_ref().and_then(|retries| retries.next_deadline_ms());
+        [of_windows, self.delays.next_deadline_ms(), of_retries].into_iter().flatten().min()
     }
 }
 

@@ -6,14 +6,27 @@ use std::collections::{BTreeMap, VecDeque};
 use foldhash::fast::FixedState;
 use hashbrown::{HashMap, hash_map::Entry};
 
-use super::{Attempts, ConsumerId};
-use crate::limits::ASIDE_MAX;
+use super::{Attempts, ConsumerId, position_queue::PositionQueue};
+use crate::limits::{ASIDE_BYTES, BUSY_KEY_BYTES};
 
 /// A key with a message in flight, or with messages set aside.
 #[derive(Debug, Default)]
 pub(super) struct Key {
-    /// Positions of the messages set aside, with their earlier deliveries.
-    pub(super) waiting: VecDeque<(u64, Attempts)>,
+    /// Positions of the next messages, with their earlier deliveries.
+    next: VecDeque<(u64, Attempts)>,
+    /// Positions of the messages behind these, which have not been delivered.
+    later: PositionQueue,
+}
+
+impl Key {
+    pub(super) fn len(&self) -> usize {
+        self.next.len() + self.later.len()
+    }
+
+    /// Returns the positions of the messages set aside, in the order of their delivery.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = u64> {
+        self.next.iter().map(|(position, _)| *position).chain(self.later.iter())
+    }
 }
 
 /// Whether a message has been dispatched before.
@@ -40,18 +53,20 @@ pub(super) struct Keys {
 impl Keys {
     /// Makes a free key busy, and returns true. If the key is busy already, sets the message aside for it.
     pub(super) fn claim(&mut self, key: u64, position: u64, attempts: Attempts, age: Age) -> bool {
-        let waiting = match self.busy.entry(key) {
-            Entry::Occupied(busy) => &mut busy.into_mut().waiting,
+        let known = match self.busy.entry(key) {
+            Entry::Occupied(busy) => busy.into_mut(),
             Entry::Vacant(free) => {
                 free.insert(Key::default());
                 return true;
             }
         };
-        let first_younger = match age {
-            Age::Returned => waiting.iter().position(|(other, _)| *other > position),
-            Age::Fresh => None,
-        };
-        waiting.insert(first_younger.unwrap_or(waiting.len()), (position, attempts));
+        match age {
+            Age::Returned => {
+                let first_younger = known.next.iter().position(|(other, _)| *other > position);
+                known.next.insert(first_younger.unwrap_or(known.next.len()), (position, attempts));
+            }
+            Age::Fresh => known.later.push_back(position),
+        }
         self.aside += 1;
         false
     }
@@ -59,7 +74,7 @@ impl Keys {
     /// Frees a key, unless messages are set aside for it. Returns true if there are such messages.
     pub(super) fn release(&mut self, key: u64) -> bool {
         let Entry::Occupied(busy) = self.busy.entry(key) else { return false };
-        let has_more = !busy.get().waiting.is_empty();
+        let has_more = busy.get().len() > 0;
         if !has_more {
             busy.remove();
         }
@@ -69,20 +84,22 @@ impl Keys {
     /// Sets a message aside behind the others of its key. Returns true if the key was free.
     pub(super) fn push_back(&mut self, key: u64, position: u64) -> bool {
         let was_free = !self.busy.contains_key(&key);
-        self.busy.entry(key).or_default().waiting.push_back((position, Attempts::default()));
+        self.busy.entry(key).or_default().later.push_back(position);
         self.aside += 1;
         was_free
     }
 
     /// Sets a message aside in front of the others of its key.
     pub(super) fn push_front(&mut self, key: u64, position: u64, attempts: Attempts) {
-        self.busy.entry(key).or_default().waiting.push_front((position, attempts));
+        self.busy.entry(key).or_default().next.push_front((position, attempts));
         self.aside += 1;
     }
 
     /// Takes the first message that is set aside for a key. Frees the key if there is none.
     pub(super) fn pop_front(&mut self, key: u64) -> Option<(u64, Attempts)> {
-        let Some(first) = self.busy.get_mut(&key)?.waiting.pop_front() else {
+        let known = self.busy.get_mut(&key)?;
+        let Some(first) = known.next.pop_front().or_else(|| Some((known.later.pop_front()?, Attempts::default())))
+        else {
             self.busy.remove(&key);
             return None;
         };
@@ -109,25 +126,32 @@ impl Keys {
         key
     }
 
-    /// Records the removal of a message that may have been set aside.
-    pub(super) fn note_ended(&mut self) {
-        self.ended += 1;
+    /// Records the removal of messages that may have been set aside.
+    pub(super) const fn note_ended(&mut self, count: usize) {
+        self.ended = self.ended.saturating_add(count);
     }
 
-    /// Returns true if no further message can be set aside. Only the positions for which `is_wanted` returns
-    /// true count.
-    pub(super) fn is_full(&mut self, is_wanted: impl Fn(u64) -> bool) -> bool {
-        if self.aside < ASIDE_MAX {
+    /// Returns an estimate of the allocated bytes.
+    pub(super) fn memory(&self) -> usize {
+        self.busy.len() * BUSY_KEY_BYTES + self.aside * ASIDE_BYTES
+    }
+
+    /// Returns true if the keys take `bytes_max` of memory, so that no further message can be set aside. Forgets the
+    /// positions for which `is_wanted` returns false, once enough messages have ended to be worth a pass over all.
+    pub(super) fn is_full(&mut self, bytes_max: usize, is_wanted: impl Fn(u64) -> bool) -> bool {
+        if self.memory() < bytes_max {
             return false;
         }
-        if std::mem::take(&mut self.ended) == 0 {
+        if self.ended <= self.aside / 8 {
             return true;
         }
+        self.ended = 0;
         self.aside = 0;
         for key in self.busy.values_mut() {
-            key.waiting.retain(|(position, _)| is_wanted(*position));
-            self.aside += key.waiting.len();
+            key.next.retain(|(position, _)| is_wanted(*position));
+            key.later = key.later.iter().filter(|position| is_wanted(*position)).collect();
+            self.aside += key.len();
         }
-        self.aside >= ASIDE_MAX
+        self.memory() >= bytes_max
     }
 }

@@ -1,7 +1,9 @@
 //! The messages of a queue by priority and position, in memory or in a store, and their sums. Nothing here ends a
 //! message for a group, or reports an event.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::collections::BTreeMap;
+
+use primer_sets::Bitmap;
 
 use super::{
     Content, Occupancy, Position, Stub, Terms, Usage,
@@ -9,13 +11,10 @@ use super::{
     priority_list::{Entry, PriorityList, Slot},
 };
 use crate::{
-    backlog::{Span, Tolerance, span::MergeKey},
-    limits::{
-        COMPACT_MEMORY_PART, COMPACT_MESSAGES_MIN, DELAY_BYTES, EXPIRY_SEEN_PER_MS, LOAD_BYTES, LOAD_WINDOW,
-        PRIORITY_MAX, READY_HOT_BYTES, READY_HOT_MAX, UNMIXED_ENTRIES_MAX, UNMIXED_RUN_MIN,
-    },
+    limits::{DELAY_BYTES, EXPIRY_SEEN_PER_MS, LOAD_BYTES, LOAD_WINDOW, PRIORITY_MAX, READY_HOT_BYTES, READY_HOT_MAX},
     message::hastened,
-    shares::{Shares, TenantId},
+    publishers::{Measure, Publishers},
+    shares::TenantId,
 };
 
 /// Place of an entry, valid until another entry is added or removed.
@@ -25,12 +24,12 @@ pub(super) struct At {
     pub(super) index: usize,
 }
 
-/// Users whose messages may share an entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Tenants {
-    Same,
-    /// Any, unless one of them has a long run.
-    Mixed,
+/// Reads from the store. Positions ascend within a read.
+#[derive(Debug, Default)]
+struct Reads {
+    next: Vec<Stub>,
+    /// Positions of the last read. They get entries of their own together.
+    last: Vec<u64>,
 }
 
 /// Messages of a queue.
@@ -45,9 +44,9 @@ pub(super) struct Messages<T> {
     pub(super) len: usize,
     /// Includes messages on the disk, so it can exceed the address space.
     pub(super) bytes: u64,
-    /// Parts of `len` and `bytes` that the users hold.
-    len_shares: Shares,
-    byte_shares: Shares,
+    pub(super) publishers: Publishers,
+    /// False if nothing depends on the publishers of new messages.
+    pub(super) tracks_publishers: bool,
     /// Bytes of the messages in memory. `hot` is the number of these messages.
     pub(super) hot_bytes: usize,
     pub(super) hot: usize,
@@ -59,7 +58,8 @@ pub(super) struct Messages<T> {
     expiry_rest_ms: u64,
     /// Times before which scheduled messages are not delivered, by position.
     pub(super) due: BTreeMap<u64, u64>,
-    pub(super) to_load: Vec<Stub>,
+    /// Boxed, because most queues never read from the store.
+    reads: Option<Box<Reads>>,
 }
 
 impl<T: Content> Messages<T> {
@@ -69,29 +69,27 @@ impl<T: Content> Messages<T> {
             next: 0,
             len: 0,
             bytes: 0,
-            len_shares: Shares::new(),
-            byte_shares: Shares::new(),
+            publishers: Publishers::new(),
+            tracks_publishers: true,
             hot_bytes: 0,
             hot: 0,
             chilled_bytes: 0,
             soonest_expiry_ms: u64::MAX,
             expiry_rest_ms: 0,
             due: BTreeMap::new(),
-            to_load: Vec::new(),
+            reads: None,
         }
     }
 
     /// Adds an entry to its list. Returns the index of the list if the list is new.
     pub(super) fn add(&mut self, priority: u8, due_ms: Option<u64>, entry: Entry<T>) -> Option<usize> {
-        self.next = self.next.max(entry.positions().end);
+        self.next = self.next.max(entry.positions.end());
         self.soonest_expiry_ms = self.soonest_expiry_ms.min(entry.expires_at_ms);
         if let Some(due_ms) = due_ms {
-            self.due.insert(entry.position, due_ms);
+            self.due.insert(entry.position(), due_ms);
         }
-        self.len += usize::from(entry.count);
+        self.len += entry.count();
         self.bytes += u64::from(entry.cost);
-        self.len_shares.add(entry.tenant, entry.count.into());
-        self.byte_shares.add(entry.tenant, entry.cost as usize);
         if let Slot::Hot(_) = entry.place {
             self.hot += 1;
             self.hot_bytes += entry.cost as usize;
@@ -99,6 +97,7 @@ impl<T: Content> Messages<T> {
         let priority = priority.min(PRIORITY_MAX);
         let found = self.lists.binary_search_by(|list| priority.cmp(&list.priority));
         let at = found.unwrap_or_else(|at| {
+            self.lists.reserve_exact(1); // most queues have one priority
             self.lists.insert(at, PriorityList::new(priority));
             at
         });
@@ -109,16 +108,39 @@ impl<T: Content> Messages<T> {
     /// Removes an entry from its list and from all sums.
     pub(super) fn take(&mut self, at: At) -> Option<Entry<T>> {
         let entry = self.lists.get_mut(at.list)?.take(at.index)?;
-        assert!(self.len >= entry.count.into(), "the queue removes only messages that it counts");
-        self.len -= usize::from(entry.count);
+        self.discount(&entry);
+        Some(entry)
+    }
+
+    /// Like [`take`](Self::take), for the stored messages of an entry that are at some positions.
+    pub(super) fn take_part(&mut self, at: At, positions: &Bitmap) -> Option<Entry<T>> {
+        let list = self.lists.get_mut(at.list)?;
+        let whole = list.at(at.index)?;
+        let cost = self.publishers.cost_of(positions, &whole.positions, whole.cost);
+        let entry = list.take_part(at.index, positions, cost)?;
+        self.discount(&entry);
+        Some(entry)
+    }
+
+    /// Changes the groups that need the stored messages of an entry that are at some positions.
+    pub(super) fn set_wanted(&mut self, at: At, positions: &Bitmap, wanted: u64) {
+        let list = &mut self.lists[at.list];
+        let entry = &mut list.entries[at.index];
+        let (Some(selected), Some(rest)) = entry.partition(positions) else { return entry.wanted = wanted };
+        *entry = rest;
+        list.insert_among_others(Entry { wanted, ..selected });
+    }
+
+    fn discount(&mut self, entry: &Entry<T>) {
+        assert!(self.len >= entry.count(), "the queue removes only messages that it counts");
+        self.len -= entry.count();
         self.bytes -= u64::from(entry.cost);
-        self.leave_share(&entry);
+        self.publishers.remove(&entry.positions);
         if let Slot::Hot(_) = entry.place {
             assert!(self.hot > 0, "the queue counts each message in memory");
             self.hot -= 1;
             self.hot_bytes -= entry.cost as usize;
         }
-        Some(entry)
     }
 
     /// Advances the position of the next message to `position`, or leaves it unchanged if already higher.
@@ -133,8 +155,7 @@ impl<T: Content> Messages<T> {
             entries.filter_map(|entry| if let Slot::Hot(item) = entry.place { Some(item) } else { None }).collect();
         self.len = 0;
         self.bytes = 0;
-        self.len_shares = Shares::new();
-        self.byte_shares = Shares::new();
+        self.publishers = Publishers::new();
         self.hot = 0;
         self.hot_bytes = 0;
         self.due.clear();
@@ -173,12 +194,6 @@ impl<T: Content> Messages<T> {
     fn each_entry(&mut self, mut change: impl FnMut(&mut Entry<T>)) {
         self.lists.iter_mut().flat_map(PriorityList::iter_mut).filter(|entry| !entry.is_gone()).for_each(&mut change);
     }
-
-    /// Takes the messages of an entry out of the share of their user.
-    fn leave_share(&mut self, entry: &Entry<T>) {
-        self.len_shares.remove(entry.tenant, entry.count.into());
-        self.byte_shares.remove(entry.tenant, entry.cost as usize);
-    }
 }
 
 /// Lookup by position.
@@ -201,21 +216,36 @@ impl<T: Content> Messages<T> {
     pub(super) fn isolate(&mut self, position: u64, at: impl IntoIterator<Item = u64>) -> Option<(At, &mut Entry<T>)> {
         let (list, mut index) = self.lists.iter().enumerate().find_map(|(list, entries)| {
             let index = entries.index(position);
-            entries.at(index).filter(|entry| entry.position <= position && !entry.is_gone()).map(|_| (list, index))
+            let has_it = |entry: &&Entry<T>| entry.positions.contains(position) && !entry.is_gone();
+            entries.at(index).filter(has_it).map(|_| (list, index))
         })?;
         let entries = &mut self.lists[list];
-        if entries.entries[index].count > 1 {
+        if !entries.entries[index].is_single() {
             entries.split(index, at);
             index = entries.index(position);
         }
         Some((At { list, index }, &mut entries.entries[index]))
     }
 
-    /// Returns the first messages `within` a range that share an entry, with that entry.
-    pub(super) fn first_within(&self, within: &Range<u64>) -> Option<(Range<u64>, &Entry<T>)> {
-        let firsts = self.lists.iter().filter_map(|list| list.first_from(within.start));
-        let (first, entry) = firsts.min_by_key(|(first, _)| *first).filter(|(first, _)| *first < within.end)?;
-        Some((first..entry.positions().end.min(within.end), entry))
+    /// Returns the place of the first entry of a list with some of the positions at or after `from`, and these positions.
+    pub(super) fn next_among(&self, list: usize, positions: &Bitmap, from: u64) -> Option<(At, Bitmap)> {
+        let entries = self.lists.get(list)?;
+        let first = entries.index(positions.first_from(from)?);
+        let later = (first..).zip(entries.entries.range(first..));
+        later.take_while(|(_, entry)| entry.position() < positions.end()).find_map(|(index, entry)| {
+            let common = entry.positions.intersection(positions).slice(from..u64::MAX);
+            (!common.is_empty() && !entry.is_gone()).then_some((At { list, index }, common))
+        })
+    }
+
+    /// Returns true if the queue has a message at one of the positions.
+    pub(super) fn has_any(&self, positions: &Bitmap) -> bool {
+        (0..self.lists.len()).any(|list| self.next_among(list, positions, 0).is_some())
+    }
+
+    /// Returns true if a message is only in the store.
+    pub(super) fn is_cold(&self, position: u64) -> bool {
+        self.find(position).is_some_and(|(_, entry)| matches!(entry.place, Slot::Stored { .. }))
     }
 
     /// Returns true if a group has not finished a message.
@@ -224,9 +254,9 @@ impl<T: Content> Messages<T> {
     }
 
     /// Returns the positions of each entry for which `is` returns true.
-    pub(super) fn positions(&self, mut is: impl FnMut(&Entry<T>) -> bool) -> Vec<Range<u64>> {
+    pub(super) fn positions(&self, mut is: impl FnMut(&Entry<T>) -> bool) -> Vec<Bitmap> {
         let all = self.lists.iter().flat_map(PriorityList::iter);
-        all.filter(|entry| !entry.is_gone() && is(entry)).map(Entry::positions).collect()
+        all.filter(|entry| !entry.is_gone() && is(entry)).map(|entry| entry.positions.clone()).collect()
     }
 
     /// Returns a position below which the queue has no message, now or later.
@@ -237,15 +267,10 @@ impl<T: Content> Messages<T> {
     /// Returns the oldest message, if it is in memory.
     pub(super) fn first_item(&self) -> Option<&T> {
         let firsts = self.lists.iter().filter_map(|list| list.at(0));
-        match &firsts.min_by_key(|entry| entry.position)?.place {
+        match &firsts.min_by_key(|entry| entry.position())?.place {
             Slot::Hot(item) => Some(item),
             _ => None,
         }
-    }
-
-    /// Returns the spans of the messages that the store has.
-    pub(super) fn spans(&self) -> impl Iterator<Item = Span> {
-        self.lists.iter().flat_map(PriorityList::iter).filter_map(Entry::span)
     }
 }
 
@@ -258,57 +283,43 @@ impl<T: Content> Messages<T> {
     /// Returns what counts against the watermarks.
     pub(super) fn occupancy(&self, terms: &Terms) -> Occupancy {
         Occupancy {
-            messages: Usage::of(self.len as u64, &self.len_shares, terms.messages_max as u64),
-            bytes: Usage::of(self.bytes, &self.byte_shares, terms.bytes_max),
+            messages: Usage::of(self.len as u64, self.publishers.shares(Measure::Messages), terms.messages_max as u64),
+            bytes: Usage::of(self.bytes, self.publishers.shares(Measure::Bytes), terms.bytes_max),
         }
     }
 
     /// Returns true if a tenant other than this one holds more than four fifths of the messages or of their bytes.
     pub(super) fn is_filled_by_another(&self, tenant: TenantId) -> bool {
-        let greedy = [self.len_shares.greedy(self.len as u64), self.byte_shares.greedy(self.bytes)];
+        let totals = [(Measure::Messages, self.len as u64), (Measure::Bytes, self.bytes)];
+        let greedy = totals.map(|(measure, total)| self.publishers.shares(measure).greedy(total));
         greedy.iter().any(Option::is_some) && greedy.iter().flatten().all(|(greedy, _)| *greedy != tenant)
     }
 
-    /// Returns the number of messages of `each` bytes that have to go for a message of `cost` bytes.
-    pub(super) fn above_low_watermark(&self, terms: &Terms, cost: usize, each: u64) -> u64 {
-        self.excess_bytes(terms, cost).div_ceil(each).max(self.excess_messages(terms) as u64)
-    }
-
-    /// Returns the user with more than four fifths of the messages or bytes, while these are above the low watermark.
-    pub(super) fn greedy_tenant(&self, terms: &Terms, cost: usize) -> Option<TenantId> {
-        let by_len = self.len_shares.greedy(self.len as u64).filter(|_| self.excess_messages(terms) > 0);
-        let by_bytes = self.byte_shares.greedy(self.bytes).filter(|_| self.excess_bytes(terms, cost) > 0);
-        by_len.or(by_bytes).map(|(tenant, _)| tenant)
-    }
-
-    /// Returns the user with more than four fifths of the bytes, or else of the messages.
-    pub(super) fn largest_tenant(&self) -> Option<TenantId> {
-        let greedy = self.byte_shares.greedy(self.bytes).or_else(|| self.len_shares.greedy(self.len as u64));
-        greedy.map(|(tenant, _)| tenant)
-    }
-
-    /// Returns the number of messages that have to go until the rest is below their low watermark.
-    const fn excess_messages(&self, terms: &Terms) -> usize {
-        (self.len + 1).saturating_sub(terms.messages_max - terms.messages_max / 10)
-    }
-
-    /// Returns the bytes above their low watermark after a message of `cost` bytes.
-    const fn excess_bytes(&self, terms: &Terms, cost: usize) -> u64 {
-        (self.bytes + cost as u64).saturating_sub(terms.bytes_max - terms.bytes_max / 10)
+    /// Records the publisher of the next message.
+    #[inline]
+    pub(super) fn note_publisher(&mut self, item: &T) {
+        if let Some(user) = item.user().filter(|_| self.tracks_publishers) {
+            self.publishers.add(
+                TenantId::of_user(Some(user)),
+                Some(user),
+                &Bitmap::run(self.next, 1),
+                item.cost() as u64,
+            );
+        }
     }
 }
 
 /// Expiry.
 impl<T: Content> Messages<T> {
     /// Returns the positions of the expired messages, and sets the time of the next scan.
-    pub(super) fn scan_expired(&mut self, now_ms: u64) -> Vec<Range<u64>> {
+    pub(super) fn scan_expired(&mut self, now_ms: u64) -> Vec<Bitmap> {
         let mut expired = Vec::new();
         let mut seen = 0;
         let mut soonest_ms = u64::MAX;
         for entry in self.lists.iter().flat_map(PriorityList::iter).filter(|entry| !entry.is_gone()) {
             seen += 1;
             if now_ms > entry.expires_at_ms {
-                expired.push(entry.positions());
+                expired.push(entry.positions.clone());
             } else {
                 soonest_ms = soonest_ms.min(entry.expires_at_ms);
             }
@@ -334,7 +345,7 @@ impl<T: Content> Messages<T> {
     /// Brings the expiry of the messages below a position nearer.
     pub(super) fn hasten_expiry(&mut self, by_ms: i64, below: Position) {
         self.each_entry(|entry| {
-            if entry.position < below.0 {
+            if entry.position() < below.0 {
                 entry.expires_at_ms = hastened(entry.expires_at_ms, by_ms);
             }
         });
@@ -351,49 +362,59 @@ impl<T: Content> Messages<T> {
 /// Memory: its release while no consumer is ready, and the loading of stored messages.
 impl<T: Content> Messages<T> {
     /// Requests the content of a stored message and of the stored messages behind it.
-    pub(super) fn ask_for(&mut self, list: usize, position: u64) {
-        if !self.to_load.is_empty() {
-            return; // one read at a time
-        }
-        let Some(list) = self.lists.get(list) else { return };
-        let behind = (list.index(position)..).map_while(|index| list.at(index)).filter(|entry| !entry.is_gone());
-        let stubs = behind.map_while(Entry::cold_span).flat_map(|span| {
-            let Range { start, end } = span.positions();
-            span.part(start.max(position)..end).stubs()
-        });
-        let mut bytes = 0;
-        let fitting = stubs.take_while(|stub| {
-            bytes += stub.cost as usize;
-            bytes - (stub.cost as usize) < LOAD_BYTES
-        });
-        self.to_load = fitting.take(LOAD_WINDOW).collect();
+    pub(super) fn ask_for_next(&mut self, list: usize, position: u64) {
+        let Some(list) = self.lists.get(list).filter(|_| self.can_ask_for(position)) else { return };
+        let behind = list.entries.range(list.index(position)..).filter(|entry| !entry.is_gone());
+        let stubs = behind.map_while(Entry::cold_span).flat_map(|span| span.stubs_from(position));
+        add_to_load(&mut self.reads.get_or_insert_default().next, stubs, LOAD_WINDOW);
+    }
+
+    /// Requests the content of the messages at some positions that are only in the store, until the next read has
+    /// `len_max` messages.
+    pub(super) fn ask_for(&mut self, positions: impl Iterator<Item = u64>, len_max: usize) {
+        let mut reads = self.reads.take().unwrap_or_default();
+        let stubs = positions.filter_map(|position| Some(self.find(position)?.1.cold_span()?.stub(position)));
+        add_to_load(&mut reads.next, stubs, len_max);
+        self.reads = Some(reads);
+    }
+
+    /// Returns true if a message is missing from the next read, and the read is below its size limit.
+    pub(super) fn can_ask_for(&self, position: u64) -> bool {
+        let next = self.reads.as_ref().map_or(&[][..], |reads| &reads.next);
+        next.len() < LOAD_WINDOW && next.binary_search_by_key(&position, |stub| stub.position.0).is_err()
     }
 
     /// Returns the messages that have to be loaded before they can be dispatched, since the last call.
     pub(super) fn take_to_load(&mut self) -> Vec<Stub> {
-        std::mem::take(&mut self.to_load)
+        let Some(reads) = self.reads.as_mut().filter(|reads| !reads.next.is_empty()) else { return Vec::new() };
+        reads.last = reads.next.iter().map(|stub| stub.position.0).collect();
+        std::mem::take(&mut reads.next)
     }
 
     /// Adds the loaded content of a stored message.
     pub(super) fn fill(&mut self, position: Position, item: T) {
-        let Some((at, entry)) = self.find_mut(position.0) else { return };
-        if let Slot::Stored { tolerance, .. } = entry.place {
-            if tolerance.expiry_ms > 0 {
-                entry.expires_at_ms = item.expires_at_ms();
-            }
-            let Entry { cost, expires_at_ms, .. } = *entry;
-            let cost = cost as usize;
+        let mut reads = self.reads.take().unwrap_or_default();
+        reads.next.clear(); // requested during the read, which has probably answered them
+        let later = &reads.last[reads.last.partition_point(|other| *other <= position.0)..];
+        let bounds = [position.0].into_iter().chain(later.iter().copied()).flat_map(|at| [at, at + 1]);
+        if let Some((at, entry)) = self.isolate(position.0, bounds)
+            && let Slot::Stored { .. } = entry.place
+        {
+            entry.expires_at_ms = entry.expires_at_ms.min(item.expires_at_ms());
             entry.place = Slot::Hot(item);
+            let Entry { cost, expires_at_ms, .. } = *entry;
             self.soonest_expiry_ms = self.soonest_expiry_ms.min(expires_at_ms);
             self.hot += 1;
-            self.hot_bytes += cost;
+            self.hot_bytes += cost as usize;
             self.lists[at.list].hot += 1;
         }
+        self.reads = Some(reads);
     }
 
     /// Implements [`Queue::page_out`](crate::queue::Queue::page_out).
     pub(super) fn page_out(&mut self, groups: &Groups) {
         self.chill_to(self.fitting(READY_HOT_BYTES), groups);
+        self.chilled_bytes = 0; // lets the next turn apply a lower limit
     }
 
     /// Implements [`Queue::chill_above`](crate::queue::Queue::chill_above).
@@ -423,7 +444,7 @@ impl<T: Content> Messages<T> {
                 surplus -= 1;
                 unseen -= 1;
                 if let Some((reference, len)) = item.stub() {
-                    entry.place = Slot::Stored { reference, tolerance: Tolerance::NONE };
+                    entry.place = Slot::Stored { reference, slack: 0 };
                     entry.len = len;
                     chilled += 1;
                     hot_bytes -= entry.cost as usize;
@@ -440,22 +461,20 @@ impl<T: Content> Messages<T> {
     /// Releases memory that an idle queue does not need.
     pub(super) fn shrink(&mut self) {
         self.lists.iter_mut().for_each(PriorityList::shrink);
+        self.reads.take_if(|reads| reads.next.is_empty());
+        self.publishers.shrink();
     }
 
     /// Returns the bytes of memory that the messages take.
     pub(super) fn memory(&self) -> usize {
-        self.hot_bytes + self.lists.iter().map(PriorityList::memory).sum::<usize>() + self.due.len() * DELAY_BYTES
+        let of_lists: usize = self.lists.iter().map(PriorityList::memory).sum();
+        self.hot_bytes + of_lists + self.publishers.memory() + self.due.len() * DELAY_BYTES
     }
 
     /// Returns the part of that memory which describes the messages on the disk, and the delayed ones.
     pub(super) fn index_memory(&self) -> usize {
-        self.stored_entries() * size_of::<Entry<T>>() + self.due.len() * DELAY_BYTES
-    }
-
-    /// Returns true if the messages on the disk take very little of a `memory_limit` for their number.
-    pub(super) fn is_compact(&self, memory_limit: usize) -> bool {
-        let is_folded = self.len - self.hot > (self.stored_entries() + self.due.len()) * COMPACT_MESSAGES_MIN;
-        is_folded && self.index_memory() <= memory_limit / COMPACT_MEMORY_PART
+        let of_bitmaps: usize = self.lists.iter().map(PriorityList::bitmap_memory).sum();
+        self.stored_entries() * size_of::<Entry<T>>() + of_bitmaps + self.due.len() * DELAY_BYTES
     }
 
     /// Returns the number of entries that folding has left. Newer ones are still to be folded.
@@ -472,7 +491,7 @@ impl<T: Content> Messages<T> {
 
 /// Folding: stored neighbours in a list become one entry, so that the memory of a queue does not grow with its backlog.
 ///
-/// Invariant: a message that a group or the schedule refers to by its position has an entry of its own.
+/// Invariant: a message that is leased, returned or scheduled, or that holds its key, has an entry of its own.
 impl<T: Content> Messages<T> {
     /// Folds the lists whose stored entries have grown by a quarter of the list. Cheap enough for each turn.
     pub(super) fn fold(&mut self, groups: &Groups) {
@@ -483,57 +502,69 @@ impl<T: Content> Messages<T> {
             if stored - list.folded <= list.entries.len() / 4 {
                 continue;
             }
-            self.fold_list(at, Tenants::Same, groups);
-            if self.lists[at].folded > UNMIXED_ENTRIES_MAX {
-                self.fold_list(at, Tenants::Mixed, groups);
-            }
+            self.fold_list(at, groups);
         }
     }
 
-    fn fold_list(&mut self, at: usize, tenants: Tenants, groups: &Groups) {
+    fn fold_list(&mut self, at: usize, groups: &Groups) {
         let priority = self.lists[at].priority;
         let mut entries = std::mem::take(&mut self.lists[at].entries);
         // Each entry goes from the front to the back, or into the entry that went before it.
         let mut open: Option<Entry<T>> = None;
         for _ in 0..entries.len() {
             let Some(entry) = entries.pop_front().filter(|entry| !entry.is_gone()) else { continue };
-            if !open.as_mut().is_some_and(|open| self.join(priority, open, &entry, tenants, groups)) {
+            if !open.as_mut().is_some_and(|open| self.join(priority, open, &entry, groups)) {
                 entries.extend(open.replace(entry));
             }
         }
         entries.extend(open);
         let list = &mut self.lists[at];
         list.folded = entries.len() - list.hot;
+        list.heap_bytes = entries.iter().map(|entry| entry.positions.heap_bytes()).sum();
         list.entries = entries;
         list.gaps = 0;
     }
 
     /// Adds the next entry to an entry. Returns false if the two have to stay apart.
-    fn join(&mut self, priority: u8, entry: &mut Entry<T>, next: &Entry<T>, tenants: Tenants, groups: &Groups) -> bool {
-        let (Some(mut span), Some(next_span)) = (entry.cold_span(), next.cold_span()) else { return false };
-        let may_mix = |one: &Entry<T>| one.count < UNMIXED_RUN_MIN || one.tenant == TenantId::NOBODY;
-        let is_one_tenant = entry.tenant == next.tenant;
-        let are_alike = is_one_tenant || (tenants == Tenants::Mixed && may_mix(entry) && may_mix(next));
-        let is_joined = are_alike
-            && entry.wanted == next.wanted
-            && span.join(&next_span, MergeKey::for_len(self.len))
-            && !self.is_referred_to(priority, entry, groups)
-            && !self.is_referred_to(priority, next, groups);
-        if !is_joined {
+    fn join(&self, priority: u8, entry: &mut Entry<T>, next: &Entry<T>, groups: &Groups) -> bool {
+        if entry.wanted != next.wanted {
             return false;
         }
-        if !is_one_tenant {
-            self.leave_share(entry);
-            self.leave_share(next);
-            entry.tenant = TenantId::NOBODY;
+        let Some((next_span, mut span)) = next.cold_span().and_then(|next| Some((next, entry.cold_span()?))) else {
+            return false;
+        };
+        let is_referred_to = |entry: &Entry<T>| self.is_referred_to(priority, entry, groups);
+        if is_referred_to(entry) || is_referred_to(next) || !span.join(&next_span, self.len) {
+            return false;
         }
-        *entry = Entry::stored(span, entry.wanted, entry.tenant);
+        *entry = Entry::stored(span, entry.wanted);
         true
     }
 
     fn is_referred_to(&self, priority: u8, entry: &Entry<T>, groups: &Groups) -> bool {
-        let position = entry.position;
-        entry.count == 1
+        let position = entry.position();
+        entry.is_single()
             && (self.due.contains_key(&position) || groups.iter().any(|group| group.refers_to(priority, position)))
+    }
+}
+
+/// Adds messages to a read, up to its size limit. Positions ascend within a read, and none occurs twice.
+fn add_to_load(to_load: &mut Vec<Stub>, stubs: impl Iterator<Item = Stub>, len_max: usize) {
+    let mut bytes: usize = to_load.iter().map(|stub| stub.cost as usize).sum();
+    for stub in stubs {
+        if to_load.len() >= len_max || bytes >= LOAD_BYTES {
+            return;
+        }
+        if let Err(index) = to_load.binary_search_by_key(&stub.position, |known| known.position) {
+            bytes += stub.cost as usize;
+            to_load.insert(index, stub);
+        }
+    }
+}
+
+#[cfg(test)]
+impl<T> Messages<T> {
+    pub(super) fn has_requests(&self) -> bool {
+        self.reads.as_ref().is_some_and(|reads| !reads.next.is_empty())
     }
 }

@@ -24,8 +24,8 @@ pub struct Terms {
 pub enum Overflow {
     /// Refuses the new message. What one user has above four fifths of the queue does not count against the others.
     Reject,
-    /// Drops unleased messages, lowest priority and oldest first, down to the low watermark. A user with more than
-    /// four fifths of the queue loses before the others.
+    /// Drops unleased messages of the [largest users](crate::publishers), lowest priority and oldest first, down to the
+    /// low watermark.
     DropOldest,
     /// Moves the same messages to the dead letters.
     DeadLetter,

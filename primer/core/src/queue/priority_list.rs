@@ -1,13 +1,12 @@
 //! The messages of one priority, by ascending position. An entry has one message in memory, or a [span](Span) of stored
 //! ones. A removed entry leaves a gap. Gaps are removed when they reach the front, or when there are too many.
 
-use std::{collections::VecDeque, ops::Range};
+use std::collections::VecDeque;
 
-use super::{Content, Left, Position, Stub};
-use crate::{
-    backlog::{Tolerance, span::Span},
-    shares::TenantId,
-};
+use primer_sets::Bitmap;
+
+use super::{Content, Left};
+use crate::backlog::Span;
 
 /// Number of gaps kept in a list, in addition to one gap per message.
 pub(super) const GAPS_MAX: usize = 64;
@@ -18,36 +17,43 @@ pub(super) enum Slot<T> {
     /// In memory.
     Hot(T),
     /// In the store; see [`Stub`].
-    Stored { reference: u64, tolerance: Tolerance },
+    Stored { reference: u64, slack: u32 },
     /// Removed from the queue.
     Gone,
 }
 
-/// Messages at consecutive positions of a list. Only stored messages share an entry.
+/// Messages at nearby positions of a list. Only stored messages share an entry.
 #[derive(Debug)]
 pub(super) struct Entry<T> {
-    /// First position.
-    pub(super) position: u64,
-    pub(super) count: u16,
+    /// A gap keeps the first position only.
+    pub(super) positions: Bitmap,
+    /// Latest deadline.
     pub(super) expires_at_ms: u64,
     /// One bit for each group that has not finished the messages.
     pub(super) wanted: u64,
     pub(super) cost: u32,
     /// Length in the store, in bytes.
     pub(super) len: u32,
-    pub(super) tenant: TenantId,
     pub(super) place: Slot<T>,
 }
 
 impl<T> Entry<T> {
-    pub(super) const fn stored(span: Span, wanted: u64, tenant: TenantId) -> Self {
-        let Stub { position, reference, len, cost, expires_at_ms, tolerance } = span.all;
-        let place = Slot::Stored { reference, tolerance };
-        Self { position: position.0, count: span.count, expires_at_ms, wanted, cost, len, tenant, place }
+    pub(super) fn stored(span: Span, wanted: u64) -> Self {
+        let Span { positions, reference, slack, len, cost, expires_at_ms } = span;
+        Self { positions, expires_at_ms, wanted, cost, len, place: Slot::Stored { reference, slack } }
     }
 
-    pub(super) const fn positions(&self) -> Range<u64> {
-        self.position..self.position + self.count as u64
+    /// Returns the first position.
+    pub(super) const fn position(&self) -> u64 {
+        self.positions.first()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.positions.len() as usize
+    }
+
+    pub(super) const fn is_single(&self) -> bool {
+        self.positions.first() == self.positions.last()
     }
 
     pub(super) const fn is_gone(&self) -> bool {
@@ -55,10 +61,17 @@ impl<T> Entry<T> {
     }
 
     /// Returns the messages if they are only in the store.
-    pub(super) const fn cold_span(&self) -> Option<Span> {
-        let Slot::Stored { reference, tolerance } = self.place else { return None };
-        let Self { position, count, expires_at_ms, cost, len, .. } = *self;
-        Some(Span { all: Stub { position: Position(position), reference, len, cost, expires_at_ms, tolerance }, count })
+    pub(super) fn cold_span(&self) -> Option<Span> {
+        let Slot::Stored { reference, slack } = self.place else { return None };
+        let Self { expires_at_ms, cost, len, .. } = *self;
+        Some(Span { positions: self.positions.clone(), reference, slack, len, cost, expires_at_ms })
+    }
+
+    /// Divides stored messages into those at some positions and the rest.
+    pub(super) fn partition(&self, positions: &Bitmap) -> (Option<Self>, Option<Self>) {
+        let (selected, rest) = self.cold_span().expect("only stored messages share an entry").partition(positions);
+        let entry = |span| Self::stored(span, self.wanted);
+        (selected.map(entry), rest.map(entry))
     }
 }
 
@@ -66,14 +79,8 @@ impl<T: Content> Entry<T> {
     pub(super) fn hot(position: u64, item: T) -> Self {
         let expires_at_ms = item.expires_at_ms();
         let cost = u32::try_from(item.cost()).unwrap_or(u32::MAX);
-        let tenant = item.tenant();
-        Self { position, count: 1, expires_at_ms, wanted: 0, cost, len: 0, tenant, place: Slot::Hot(item) }
-    }
-
-    /// Returns the messages if the store has them.
-    pub(super) fn span(&self) -> Option<Span> {
-        let Slot::Hot(item) = &self.place else { return self.cold_span() };
-        Some(Stub::exact(Position(self.position), item.stub()?, self.cost, self.expires_at_ms).into())
+        let positions = Bitmap::run(position, 1);
+        Self { positions, expires_at_ms, wanted: 0, cost, len: 0, place: Slot::Hot(item) }
     }
 
     /// Returns the message at one of the entry's positions; `None` for a gap.
@@ -85,7 +92,7 @@ impl<T: Content> Entry<T> {
     }
 }
 
-/// Messages of one priority. Invariant: the first entry is not a gap.
+/// Messages of one priority. Invariants: the first entry is not a gap; the bounds of the entries do not overlap.
 #[derive(Debug)]
 pub(super) struct PriorityList<T> {
     pub(super) priority: u8,
@@ -95,55 +102,87 @@ pub(super) struct PriorityList<T> {
     pub(super) hot: usize,
     /// Lowest number of stored entries since they were last joined.
     pub(super) folded: usize,
+    /// Memory of the entries' bitmaps when they were last joined.
+    pub(super) heap_bytes: usize,
 }
 
 impl<T> PriorityList<T> {
     pub(super) const fn new(priority: u8) -> Self {
-        Self { priority, entries: VecDeque::new(), gaps: 0, hot: 0, folded: 0 }
+        Self { priority, entries: VecDeque::new(), gaps: 0, hot: 0, folded: 0, heap_bytes: 0 }
     }
 
     /// Adds an entry whose positions are free.
+    #[inline]
     pub(super) fn insert(&mut self, entry: Entry<T>) {
         self.hot += usize::from(matches!(entry.place, Slot::Hot(_)));
-        if self.entries.back().is_none_or(|last| last.position < entry.position) {
+        if self.entries.back().is_none_or(|last| last.positions.end() <= entry.position()) {
             self.entries.push_back(entry);
         } else {
-            self.entries.insert(self.index(entry.position), entry);
+            self.insert_among_others(entry);
         }
     }
 
-    /// Divides the span at an index, so that an entry begins at each of the ascending positions within it.
-    pub(super) fn split(&mut self, index: usize, at: impl IntoIterator<Item = u64>) {
-        let Some((entry, span)) = self.at(index).and_then(|entry| Some((entry, entry.cold_span()?))) else { return };
-        let Range { start: mut from, end } = span.positions();
-        let mut parts = Vec::new();
-        for to in at.into_iter().take_while(|position| *position < end).chain([end]) {
-            if from < to {
-                parts.push(Entry::stored(span.part(from..to), entry.wanted, entry.tenant));
-                from = to;
+    /// Adds an entry that may fill holes of other entries, or have them in its own holes.
+    #[cold]
+    pub(super) fn insert_among_others(&mut self, entry: Entry<T>) {
+        let mut rest = Some(entry);
+        while let Some(entry) = rest.take() {
+            let first = entry.position();
+            let index = self.index(first);
+            match self.entries.get(index).map(|next| (next.position(), next.is_gone())) {
+                Some((next, _)) if next < first => {
+                    self.split(index, [first]);
+                    rest = Some(entry);
+                }
+                Some((next, is_gone)) if next == first => {
+                    assert!(is_gone, "a position has one message");
+                    self.entries.remove(index);
+                    self.gaps -= 1;
+                    rest = Some(entry);
+                }
+                Some((next, _)) if next < entry.positions.end() => {
+                    let (before, after) = entry.partition(&(0..next).into());
+                    before.into_iter().for_each(|before| self.entries.insert(index, before));
+                    rest = after;
+                }
+                _ => self.entries.insert(index, entry),
             }
         }
+    }
+
+    /// Divides the span at an index, so that no entry reaches across any of the ascending positions.
+    pub(super) fn split(&mut self, index: usize, at: impl IntoIterator<Item = u64>) {
+        let Some((entry, mut rest)) = self.at(index).and_then(|entry| Some((entry, entry.cold_span()?))) else {
+            return;
+        };
+        let mut parts = Vec::new();
+        for position in at {
+            let (before, Some(after)) = rest.split_at(position) else { break };
+            parts.extend(before);
+            rest = after;
+        }
+        let wanted = entry.wanted;
         // The rotations move the entries on the shorter side once, and not once for each part.
         self.entries.rotate_left(index);
         self.entries.pop_front();
-        parts.into_iter().rev().for_each(|part| self.entries.push_front(part));
+        parts.into_iter().chain([rest]).rev().for_each(|part| self.entries.push_front(Entry::stored(part, wanted)));
         self.entries.rotate_right(index);
     }
 
     /// Returns the position of the first message.
     pub(super) fn first(&self) -> Option<u64> {
-        self.entries.front().map(|entry| entry.position)
+        self.entries.front().map(Entry::position)
     }
 
-    /// Returns the index of the entry with a position, or else of the next one.
+    /// Returns the index of the entry whose bounds include a position, or else of the next one.
     pub(super) fn index(&self, position: u64) -> usize {
         let Some(front) = self.first() else { return 0 };
         // The index is the distance to the front, or less if positions are missing in between.
         let guess = usize::try_from(position.saturating_sub(front)).unwrap_or(usize::MAX);
         match self.entries.get(guess) {
-            Some(entry) if entry.position == position => guess,
+            Some(entry) if entry.position() == position => guess,
             _ if position <= front => 0,
-            _ => self.entries.partition_point(|entry| entry.positions().end <= position),
+            _ => self.entries.partition_point(|entry| entry.positions.end() <= position),
         }
     }
 
@@ -152,30 +191,41 @@ impl<T> PriorityList<T> {
     }
 
     pub(super) fn get(&self, position: u64) -> Option<&Entry<T>> {
-        self.at(self.index(position)).filter(|entry| entry.position <= position)
+        self.at(self.index(position)).filter(|entry| entry.positions.contains(position))
     }
 
     /// Returns the first message at or after a position, with its entry.
     pub(super) fn first_from(&self, position: u64) -> Option<(u64, &Entry<T>)> {
         let entry = self.entries.range(self.index(position)..).find(|entry| !entry.is_gone())?;
-        Some((entry.position.max(position), entry))
+        Some((entry.positions.first_from(position)?, entry))
     }
 
     /// Returns the last message at or before a position, with its entry.
     pub(super) fn last_up_to(&self, position: u64) -> Option<(u64, &Entry<T>)> {
-        let end = self.entries.partition_point(|entry| entry.position <= position);
+        let end = self.entries.partition_point(|entry| entry.position() <= position);
         let entry = self.entries.range(..end).rfind(|entry| !entry.is_gone())?;
-        Some((position.min(entry.positions().end - 1), entry))
+        Some((entry.positions.last_up_to(position)?, entry))
     }
 
     /// Removes and returns an entry, and leaves a gap.
     pub(super) fn take(&mut self, index: usize) -> Option<Entry<T>> {
         let entry = self.entries.get_mut(index).filter(|entry| !entry.is_gone())?;
         let place = std::mem::replace(&mut entry.place, Slot::Gone);
-        let taken = Entry { place, ..*entry };
+        let first = Bitmap::run(entry.position(), 1);
+        let taken = Entry { place, positions: std::mem::replace(&mut entry.positions, first), ..*entry };
+        entry.wanted = 0;
         self.hot -= usize::from(matches!(taken.place, Slot::Hot(_)));
         self.note_gap();
         Some(taken)
+    }
+
+    /// Removes and returns the stored messages of an entry that are at some positions, and have this `cost`.
+    pub(super) fn take_part(&mut self, index: usize, positions: &Bitmap, cost: u32) -> Option<Entry<T>> {
+        let entry = self.entries.get_mut(index)?;
+        let (taken, Some(rest)) = entry.partition(positions) else { return self.take(index) };
+        let taken = taken?;
+        *entry = Entry { cost: entry.cost - cost, ..rest };
+        Some(Entry { cost, ..taken })
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Entry<T>> {
@@ -187,7 +237,12 @@ impl<T> PriorityList<T> {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.entries.len() * size_of::<Entry<T>>()
+        self.entries.len() * size_of::<Entry<T>>() + self.bitmap_memory()
+    }
+
+    /// Returns an estimate of the memory of the bitmaps.
+    pub(super) fn bitmap_memory(&self) -> usize {
+        self.heap_bytes.min(self.folded * (Bitmap::WIDTH_MAX / 8) as usize)
     }
 
     /// Counts a new gap. Removes the gaps at the front, and all gaps if there are too many.

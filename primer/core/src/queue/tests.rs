@@ -28,7 +28,7 @@ pub(super) struct Letter {
     cost: usize,
     expires_at_ms: u64,
     key: Option<u64>,
-    tenant: TenantId,
+    user: Option<Arc<str>>,
     is_void: Rc<Cell<bool>>,
     /// Reference in the store, once the message has been written.
     reference: Rc<Cell<Option<u64>>>,
@@ -50,8 +50,8 @@ impl Content for Letter {
     fn key(&self) -> Option<u64> {
         self.key
     }
-    fn tenant(&self) -> TenantId {
-        self.tenant
+    fn user(&self) -> Option<&Arc<str>> {
+        self.user.as_ref()
     }
     fn is_void(&self) -> bool {
         self.is_void.get()
@@ -67,7 +67,7 @@ fn letter(id: u64) -> Letter {
         cost: 1,
         expires_at_ms: u64::MAX,
         key: None,
-        tenant: TenantId::NOBODY,
+        user: None,
         is_void: Rc::default(),
         reference: Rc::default(),
     }
@@ -171,7 +171,7 @@ fn push_at(
     }
 }
 
-fn push_all(queue: &mut Queue<Letter>, ids: Range<u64>) {
+fn push_all(queue: &mut Queue<Letter>, ids: std::ops::Range<u64>) {
     for id in ids {
         push(queue, letter(id));
     }
@@ -221,9 +221,9 @@ fn one_by_one(events: Vec<Event<Letter>>) -> Vec<Event<Letter>> {
         match event {
             Event::AllDone { group, positions, fate } => {
                 let done = |position| Event::Done { group, position, fate, attempts: 0, left: None };
-                single.extend(positions.map(Position).map(done));
+                single.extend(positions.iter().map(Position).map(done));
             }
-            Event::AllGone { positions, fate } => single.extend(positions.map(Position).map(|position| {
+            Event::AllGone { positions, fate } => single.extend(positions.iter().map(Position).map(|position| {
                 let left = Left::Stub(Stub::exact(position, (0, 0), 0, 0));
                 Event::Gone { group: None, position, fate, attempts: 0, left }
             })),

@@ -1,17 +1,20 @@
 //! Tracking of the messages that each group still needs. Every message enters and ends here, so that the messages,
 //! the groups, the counters and the events agree.
 
-use std::ops::Range;
+use primer_sets::Bitmap;
 
 use super::{
     Attempts, Content, Counts, EndReason, Event, GroupId, Left, Position,
     group::rank,
     groups::Groups,
-    keys::Keys,
     messages::{At, Messages},
-    priority_list::{Entry, Slot},
+    priority_list::{Entry, PriorityList, Slot},
 };
-use crate::{backlog::Span, shares::TenantId};
+use crate::{
+    backlog::Span,
+    publishers::{Measure, Victims},
+    shares::TenantId,
+};
 
 /// Messages and groups of a queue.
 ///
@@ -34,6 +37,7 @@ impl<T: Content> Tracker<T> {
     /// Appends a message, needed by every existing group.
     #[inline]
     pub(super) fn push(&mut self, priority: u8, due_ms: Option<u64>, item: T) {
+        self.messages.note_publisher(&item);
         let mut entry = Entry::hot(self.messages.next, item);
         entry.wanted = self.groups.mask();
         for group in self.groups.iter_mut() {
@@ -52,28 +56,28 @@ impl<T: Content> Tracker<T> {
         tenant: TenantId,
         wants: impl Fn(GroupId) -> bool,
     ) -> bool {
-        let positions = span.positions();
-        if positions.start < self.messages.next && self.messages.first_within(&positions).is_some() {
+        if span.positions.first() < self.messages.next && self.messages.has_any(&span.positions) {
             return false;
         }
-        self.messages.skip_to(Position(positions.end));
-        let mut entry = Entry::stored(span, 0, tenant);
+        self.messages.skip_to(Position(span.positions.end()));
+        let mut entry = Entry::stored(span, 0);
         for slot in self.groups.slots() {
             if let Some(group) = self.groups.get_mut(slot)
                 && wants(GroupId(slot as u8))
             {
                 entry.wanted |= 1 << slot;
-                group.pending += usize::from(span.count);
+                group.pending += entry.count();
             }
         }
         if entry.wanted == 0 && self.groups.mask() != 0 {
-            for stub in span.stubs() {
+            for stub in entry.cold_span().into_iter().flat_map(|span| span.stubs_from(0)) {
                 let position = stub.position;
                 let left = Left::Stub(stub);
                 self.events.push(Event::Gone { group: None, position, fate: EndReason::Acked, attempts: 0, left });
             }
             return true;
         }
+        self.messages.publishers.add(tenant, None, &entry.positions, entry.cost.into());
         self.add(priority, due_ms, entry);
         self.messages.fold(&self.groups);
         true
@@ -156,7 +160,7 @@ impl<T: Content> Tracker<T> {
         let Some((at, entry)) = self.messages.find_mut(position) else { return };
         if matches!(fate, EndReason::Dead(_)) && entry.wanted != 0 && entry.wanted != self.groups.mask() {
             for slot in self.groups.slots() {
-                self.groups.keys_mut(slot).into_iter().for_each(Keys::note_ended);
+                self.groups.keys_mut(slot).into_iter().for_each(|keys| keys.note_ended(1));
                 self.finish(slot, position, fate, 0);
             }
             self.groups.has_freed = true;
@@ -166,7 +170,7 @@ impl<T: Content> Tracker<T> {
         for slot in self.groups.slots().filter(|slot| wanted & (1 << slot) != 0) {
             let key = self.let_go(slot, at.list, position);
             if let Some(keys) = self.groups.keys_mut(slot) {
-                keys.note_ended();
+                keys.note_ended(1);
             }
             if let Some(key) = key
                 && let Some(group) = self.groups.get_mut(slot)
@@ -181,60 +185,75 @@ impl<T: Content> Tracker<T> {
         self.remove(at, position, None, fate, 0);
     }
 
-    /// Like [`finish`](Self::finish), for all messages `within` a range. Takes one step for each span.
-    pub(super) fn finish_all(&mut self, slot: usize, mut within: Range<u64>, fate: EndReason) {
+    /// Like [`finish`](Self::finish), for the messages at some positions. Takes one step for each span.
+    pub(super) fn finish_all(&mut self, slot: usize, positions: &Bitmap, fate: EndReason) {
         let bit = 1_u64 << slot;
-        while let Some((positions, entry)) = self.messages.first_within(&within) {
-            within.start = positions.end;
-            if entry.wanted & bit == 0 {
-                continue;
+        self.each_among(positions, |tracker, at, found| {
+            let entry = &tracker.messages.lists[at.list].entries[at.index];
+            if entry.is_single() {
+                tracker.finish(slot, found.first(), fate, 0);
+            } else if entry.wanted & bit != 0 {
+                tracker.end_span(bit, at, found, fate);
+                if fate == EndReason::Acked {
+                    tracker.record_ack(slot);
+                }
             }
-            if entry.count == 1 {
-                self.finish(slot, positions.start, fate, 0);
-                continue;
-            }
-            if fate == EndReason::Acked {
-                self.record_ack(slot);
-            }
-            self.end_span(bit, positions, fate);
-        }
+        });
     }
 
-    /// Like [`end`](Self::end), for all messages `within` a range. Takes one step for each span, unless the messages
+    /// Like [`end`](Self::end), for the messages at some positions. Takes one step for each span, unless the messages
     /// move to the dead letters.
-    pub(super) fn end_all(&mut self, mut within: Range<u64>, fate: EndReason) {
-        while let Some((positions, entry)) = self.messages.first_within(&within) {
-            if entry.count == 1 || matches!(fate, EndReason::Dead(_)) {
-                within.start = positions.start + 1;
-                self.end(positions.start, fate);
+    pub(super) fn end_all(&mut self, positions: &Bitmap, fate: EndReason) {
+        self.end_where(positions, fate, |_, _| true);
+    }
+
+    /// Like [`end_all`](Self::end_all), for those entries for which `is_meant` returns true.
+    pub(super) fn end_where(&mut self, positions: &Bitmap, fate: EndReason, is_meant: fn(&Self, &Entry<T>) -> bool) {
+        self.each_among(positions, |tracker, at, found| {
+            let entry = &tracker.messages.lists[at.list].entries[at.index];
+            if !is_meant(tracker, entry) {
+                return;
+            }
+            if entry.is_single() || matches!(fate, EndReason::Dead(_)) {
+                found.iter().for_each(|position| tracker.end(position, fate));
             } else {
-                within.start = positions.end;
-                self.end_span(u64::MAX, positions, fate);
+                tracker.end_span(u64::MAX, at, found, fate);
+            }
+        });
+    }
+
+    /// Calls `act` for each entry that has some of the positions, with these positions.
+    fn each_among(&mut self, positions: &Bitmap, mut act: impl FnMut(&mut Self, At, Bitmap)) {
+        for list in 0..self.messages.lists.len() {
+            let mut from = 0;
+            while let Some((at, found)) = self.messages.next_among(list, positions, from) {
+                from = found.end();
+                act(self, at, found);
             }
         }
     }
 
     /// Ends messages of one span for the groups with these bits. Removes the messages once no group needs them.
-    fn end_span(&mut self, groups: u64, positions: Range<u64>, fate: EndReason) {
-        let Some((at, entry)) = self.messages.isolate(positions.start, [positions.start, positions.end]) else {
-            return;
-        };
-        let count = entry.count;
-        let finishing = entry.wanted & groups;
-        entry.wanted &= !groups;
-        let is_gone = entry.wanted == 0;
+    fn end_span(&mut self, groups: u64, at: At, positions: Bitmap, fate: EndReason) {
+        let wanted = self.messages.lists[at.list].entries[at.index].wanted;
+        let finishing = wanted & groups;
+        let is_gone = wanted == finishing;
         for slot in self.groups.slots().filter(|slot| finishing & (1 << slot) != 0) {
             if let Some(group) = self.groups.get_mut(slot) {
-                group.pending -= usize::from(count);
+                group.pending -= positions.len() as usize;
+                group.forget_all(&positions);
             }
             if let Some(keys) = self.groups.keys_mut(slot) {
-                keys.note_ended();
+                keys.note_ended(positions.len() as usize);
             }
             if !is_gone {
                 self.events.push(Event::AllDone { group: GroupId(slot as u8), positions: positions.clone(), fate });
             }
         }
-        if is_gone && self.take(at, fate).is_some() {
+        if !is_gone {
+            self.messages.set_wanted(at, &positions, wanted & !groups);
+        } else if self.messages.take_part(at, &positions).is_some() {
+            self.counts.add_gone(fate, positions.len());
             self.events.push(Event::AllGone { positions, fate });
         }
     }
@@ -254,21 +273,15 @@ impl<T: Content> Tracker<T> {
     }
 
     fn remove(&mut self, at: At, position: u64, group: Option<GroupId>, fate: EndReason, attempts: u32) {
-        let Some(entry) = self.take(at, fate) else { return };
+        let Some(entry) = self.messages.take(at) else { return };
+        self.counts.add_gone(fate, 1);
         let left = match (entry.cold_span(), entry.place) {
             (_, Slot::Hot(item)) => Left::Item(item),
-            (Some(span), _) => Left::Stub(span.all),
+            (Some(span), _) => Left::Stub(span.stub(position)),
             (None, _) => return,
         };
         self.messages.unschedule(position);
         self.events.push(Event::Gone { group, position: Position(position), fate, attempts, left });
-    }
-
-    /// Removes an entry, and counts its messages.
-    fn take(&mut self, at: At, fate: EndReason) -> Option<Entry<T>> {
-        let entry = self.messages.take(at)?;
-        self.counts.add_gone(fate, entry.count.into());
-        Some(entry)
     }
 }
 
@@ -280,48 +293,29 @@ impl<T: Content> Tracker<T> {
         self.end_unleased(expired, EndReason::Expired);
     }
 
-    /// Ends the messages of some entries, unless they are leased. A leased message has an entry of its own.
-    pub(super) fn end_unleased(&mut self, entries: Vec<Range<u64>>, fate: EndReason) {
-        for positions in entries {
-            if !self.is_leased(positions.start) {
-                self.end_all(positions, fate);
-            }
+    /// Ends the messages at some positions, unless they are leased. A leased message has an entry of its own.
+    pub(super) fn end_unleased(&mut self, all: impl IntoIterator<Item = Bitmap>, fate: EndReason) {
+        for positions in all {
+            self.end_where(&positions, fate, |tracker, entry| !tracker.is_leased(entry.position()));
         }
     }
 
     /// Removes the messages that no group needs, after the first group has started with new messages only.
     pub(super) fn drop_unwanted(&mut self) {
         for positions in self.messages.positions(|entry| entry.wanted == 0) {
-            self.end_all(positions, EndReason::Removed);
+            self.end_all(&positions, EndReason::Removed);
         }
     }
 
-    /// Ends the oldest messages of the lowest priority, of one tenant or of all. `excess` returns how many messages
-    /// of a given cost still have to go.
-    pub(super) fn trim(
-        &mut self,
-        fate: EndReason,
-        tenant: Option<TenantId>,
-        excess: impl Fn(&Messages<T>, u64) -> u64,
-    ) {
-        for list in (0..self.messages.lists.len()).rev() {
-            let mut after = 0;
-            while let Some(entry) = self.next_trimmable(list, after, tenant) {
-                let each = u64::from(entry.cost).div_ceil(entry.count.into()).max(1);
-                let count = excess(&self.messages, each).min(entry.count.into());
-                if count == 0 {
-                    return;
-                }
-                after = entry.position + count;
-                self.end_all(entry.position..after, fate);
-            }
-        }
-    }
-
-    /// Returns the first entry of a list, at or after a position, that is not leased, of one tenant or of any.
-    fn next_trimmable(&self, list: usize, after: u64, tenant: Option<TenantId>) -> Option<&Entry<T>> {
-        let list = self.messages.lists.get(list)?;
-        let mut behind = list.entries.range(list.index(after)..).filter(|entry| !entry.is_gone());
-        behind.find(|entry| tenant.is_none_or(|tenant| entry.tenant == tenant) && !self.is_leased(entry.position))
+    /// Selects the next messages to trim. Returns `None` if the queue holds at most `amount_max`, or only leased messages.
+    pub(super) fn select_victims(&self, measure: Measure, amount_max: u64) -> Option<Victims> {
+        let Messages { lists, len, bytes, publishers, .. } = &self.messages;
+        let total = if measure == Measure::Messages { *len as u64 } else { *bytes };
+        let candidates = || {
+            let entries = lists.iter().rev().flat_map(PriorityList::iter);
+            let unleased = entries.filter(|entry| !entry.is_gone() && !self.is_leased(entry.position()));
+            unleased.map(|entry| (entry.positions.clone(), entry.cost))
+        };
+        publishers.select_victims(measure, total, amount_max, candidates)
     }
 }

@@ -25,7 +25,7 @@ pub enum Verdict {
 }
 
 /// Earlier deliveries of a message to one group.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Attempts {
     /// Number of deliveries that have failed. Only these count towards the dead letters.
     pub failed: u32,

@@ -1,11 +1,9 @@
 //! Replica of a queue at one node.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    ops::Range,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use primer_core::{queue::Role, time::ClusterTime};
+use primer_sets::{Bitmap, Lane, RangeSet, RunMap};
 
 use super::{
     maybe_delivered::{MaybeDelivered, Situation},
@@ -21,7 +19,6 @@ use crate::{
         ENDS_HIDDEN_MS_MAX, FORMER_MAX, FULL_HAND_OVER_MS, HAND_OVER_MS, LARGE_BACKLOG_BYTES, LOST_MS, PAGE_BYTES_MAX,
         PRUNE_INTERVAL, QUIET_MS, REFUSAL_MS, REFUSAL_PAUSE_MS, SURPLUS_TIMEOUT_MS,
     },
-    run_map::{Run, RunMap},
     session::{MessageId, MessageIdSet},
 };
 
@@ -29,13 +26,13 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Positions of messages that have left the queue.
-    pub gone: Vec<Range<u64>>,
+    pub gone: RangeSet,
     /// Removed groups. A new group may have the same name.
     pub removed: Vec<String>,
     /// True if the groups were removed by a deletion of the queue.
     pub is_deleted: bool,
     /// Positions of finished messages, by group.
-    pub finished: Vec<(String, Vec<Range<u64>>)>,
+    pub finished: Vec<(String, RangeSet)>,
     /// True if the host takes the messages of the update.
     pub takes_copies: bool,
 }
@@ -169,7 +166,14 @@ impl<W> QueueReplica<W> {
     /// # Panics
     /// If the position is not higher than all earlier positions, or if the message is held.
     pub fn insert(&mut self, position: u64, message_id: MessageId) {
-        self.insert_run(position, message_id, 1);
+        assert!(position >= self.end, "positions ascend");
+        self.positions.insert(message_id, position);
+        self.message_ids.insert(position, message_id);
+        self.seen.insert(message_id);
+        self.end = position + 1;
+        if message_id == self.next_message_id() {
+            self.last = message_id;
+        }
         if message_id.writer != self.last.writer {
             self.on_room(); // a refill that outruns the disk is refused now and then, and makes progress
         }
@@ -181,26 +185,20 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Records up to `len` messages with consecutive IDs that a start has found, as far as none was seen before.
-    /// Returns their number.
-    pub(crate) fn restore(&mut self, position: u64, first: MessageId, len: u64) -> u64 {
-        let len = self.seen.gap_len_from(first).min(len);
-        if len > 0 {
-            self.insert_run(position, first, len);
+    /// Records messages that startup has found. Returns the positions of those whose IDs were seen before.
+    pub(crate) fn restore(&mut self, lane: &Lane<MessageId>) -> Bitmap {
+        let writer = lane.first_value();
+        let mut numbers = lane.values().clone();
+        numbers.subtract(&self.seen.numbers_among(writer, &numbers));
+        let mut repeated = lane.keys().clone();
+        if let Some(new) = lane.inverse(0).with_keys(&numbers) {
+            self.positions.insert_lane(writer, &new);
+            self.message_ids.insert_lane(0, &new.inverse(writer));
+            self.seen.insert_bitmap(writer, &numbers);
+            self.end = self.end.max(new.values().end());
+            repeated.subtract(new.values());
         }
-        len
-    }
-
-    fn insert_run(&mut self, position: u64, first: MessageId, len: u64) {
-        assert!(position >= self.end, "positions ascend");
-        let last = MessageId { number: first.number + (len - 1), ..first };
-        self.positions.insert_run(first, position, len);
-        self.message_ids.insert_run(position, first, len);
-        self.seen.insert_run(first, last.number);
-        self.end = position + len;
-        if first == self.next_message_id() {
-            self.last = last;
-        }
+        repeated
     }
 
     /// Records that a message has left the host's queue. The host then calls [`finish`](Self::finish) or
@@ -212,13 +210,12 @@ impl<W> QueueReplica<W> {
         Some(message_id)
     }
 
-    /// Like [`remove`](Self::remove), for many messages. Takes one step for each run of message IDs.
-    pub fn remove_all(&mut self, positions: &Range<u64>) -> MessageIdSet {
+    /// Like [`remove`](Self::remove), for many messages.
+    pub fn remove_all(&mut self, positions: &Bitmap) -> MessageIdSet {
         let mut removed = MessageIdSet::default();
-        for (position, run) in self.runs_at(positions).collect::<Vec<_>>() {
-            self.message_ids.remove_run(position, run.len);
-            self.positions.remove_run(run.first_value, run.len);
-            removed.insert_run(run.first_value, run.last_value().number);
+        for lane in self.message_ids.remove_all(0, positions) {
+            self.positions.remove_all(lane.first_value(), lane.values());
+            removed.insert_bitmap(lane.first_value(), lane.values());
             self.on_room();
         }
         removed
@@ -325,8 +322,8 @@ impl<W> QueueReplica<W> {
         }
         self.seen.add(&news.done);
         let gone = self.find(&news.done);
-        for positions in &gone {
-            self.remove_all(positions);
+        for positions in gone.bitmaps() {
+            self.remove_all(&positions);
         }
         let finished = news.done_by.into_iter().map(|(name, done)| (name, self.find(&done))).collect();
         Changes { gone, removed: news.removed, is_deleted, finished, takes_copies: false }
@@ -348,8 +345,14 @@ impl<W> QueueReplica<W> {
     }
 
     /// Returns the position and the ID of each held message, in order.
-    pub fn messages(&self) -> impl DoubleEndedIterator<Item = (u64, MessageId)> {
+    pub fn messages(&self) -> impl Iterator<Item = (u64, MessageId)> {
         self.message_ids.iter_from(0)
+    }
+
+    /// Returns the position of the last held message.
+    #[must_use]
+    pub fn last_position(&self) -> Option<u64> {
+        self.message_ids.lanes().map(|(_, lane)| lane.keys().last()).max()
     }
 
     /// Returns the ID of a held message.
@@ -360,16 +363,18 @@ impl<W> QueueReplica<W> {
 
     /// Returns the IDs of the held messages at some positions.
     #[must_use]
-    pub fn message_ids_at(&self, positions: &Range<u64>) -> MessageIdSet {
+    pub fn message_ids_at(&self, positions: &Bitmap) -> MessageIdSet {
         let mut message_ids = MessageIdSet::default();
-        self.runs_at(positions).for_each(|(_, run)| message_ids.insert_run(run.first_value, run.last_value().number));
+        self.message_ids
+            .select(0, positions)
+            .for_each(|lane| message_ids.insert_bitmap(lane.first_value(), lane.values()));
         message_ids
     }
 
-    /// Returns the number of runs among the held messages, with which the memory of the replica grows.
+    /// Returns an estimate of the bytes that grow with the number of messages.
     #[must_use]
-    pub fn run_count(&self) -> usize {
-        self.message_ids.run_count()
+    pub fn memory(&self) -> usize {
+        self.message_ids.heap_bytes() + self.positions.heap_bytes()
     }
 
     /// Returns the position of a held message.
@@ -442,16 +447,13 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    fn runs_at(&self, positions: &Range<u64>) -> impl Iterator<Item = (u64, Run<MessageId>)> {
-        let last = positions.clone().next_back();
-        let first = positions.start;
-        last.into_iter().flat_map(move |last| self.message_ids.runs(first..=last))
-    }
-
-    fn find(&self, message_ids: &MessageIdSet) -> Vec<Range<u64>> {
-        let held =
-            message_ids.runs().flat_map(|(first, number)| self.positions.runs(first..=MessageId { number, ..first }));
-        held.map(|(_, run)| run.first_value..run.first_value + run.len).collect()
+    /// Returns the positions of the held messages among some IDs.
+    fn find(&self, message_ids: &MessageIdSet) -> RangeSet {
+        let mut positions = RangeSet::new();
+        for (writer, numbers) in message_ids.pieces() {
+            self.positions.select(writer, &numbers).for_each(|lane| positions.insert_bitmap(0, lane.values()));
+        }
+        positions
     }
 
     /// Bounds the summary. A forgotten message or group comes back if an absent node still has it.
@@ -461,7 +463,7 @@ impl<W> QueueReplica<W> {
         if let Some(newest) = removals.into_iter().nth_back(FORMER_MAX) {
             groups.retain(|_, group| group.is_present() || group.removed_cluster_ms > newest);
         }
-        let mut writers: BTreeSet<u64> = done.runs().map(|(first, _)| first.writer).collect();
+        let mut writers: BTreeSet<u64> = done.pieces().map(|(first, _)| first.writer).collect();
         writers
             .retain(|writer| *writer != self.last.writer && self.rounds.values().all(|round| round.writer != *writer));
         for writer in writers.into_iter().rev().skip(FORMER_MAX) {
@@ -530,10 +532,14 @@ impl<W> QueueReplica<W> {
         if update.number == 1 {
             round.writer = writer;
             round.horizon = self.end;
-            round.lacking = self.seen.without(&self.summary.done).without(&round.has).len();
-            if round.lacking == 0 {
-                round.cursor.position = self.end;
-            }
+            let lacking = self.seen.without(&self.summary.done).without(&round.has);
+            round.lacking = lacking.len();
+            // Skipping the messages that the node has one by one would take seconds in a long backlog.
+            let first_held = |(first, last): (MessageId, u64)| {
+                let numbers = Bitmap::run(first.number, (last - first.number).saturating_add(1));
+                self.positions.select(first, &numbers).map(|lane| lane.values().first()).min()
+            };
+            round.cursor.position = lacking.runs().filter_map(first_held).min().unwrap_or(self.end);
         }
         Some(round.refuses_until_ms.is_none())
     }
@@ -727,13 +733,13 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Returns the positions of the surplus, ascending, once the host may drop it. The messages are not done, and other
+    /// Returns the positions of the surplus, once the host may drop it. The messages are not done, and other
     /// nodes can send them again. `has_leases` is true while consumers hold messages of this replica.
     ///
     /// Two nodes never drop a message on each other's word, whatever their views. A confirmation counts only from a
     /// node that has chosen itself, in a round that began after the local node last did. The confirming node therefore
     /// needs a later confirmation than its own before it can drop the message, and no such chain is a cycle.
-    pub fn take_surplus(&mut self, now_ms: u64, has_leases: bool) -> Vec<Range<u64>> {
+    pub fn take_surplus(&mut self, now_ms: u64, has_leases: bool) -> RangeSet {
         let is_needed = self.is_holder(self.placement.own)
             || self.placement.keeps_surplus
             || has_leases
@@ -741,7 +747,7 @@ impl<W> QueueReplica<W> {
             || self.rounds.values().any(|round| round.regards_as_holder);
         if is_needed || !self.has_surplus() {
             self.placement.shedding = None;
-            return Vec::new();
+            return RangeSet::new();
         }
         match self.placement.shedding {
             None => self.placement.shedding = Some(Shedding::WaitingUntil(now_ms + SURPLUS_TIMEOUT_MS)),
@@ -754,7 +760,7 @@ impl<W> QueueReplica<W> {
             }
             Some(_) => {}
         }
-        Vec::new()
+        RangeSet::new()
     }
 
     /// Returns the node to which a leader that is not chosen hands the queue over.
@@ -782,12 +788,12 @@ impl<W> QueueReplica<W> {
         one_of_each_writer.any(|message_id| !message_id.is_of(self.placement.own))
     }
 
-    fn drop_surplus(&mut self, now_ms: u64) -> Vec<Range<u64>> {
+    fn drop_surplus(&mut self, now_ms: u64) -> RangeSet {
         let own = self.placement.own;
-        let foreign = self.message_ids.runs(0..=u64::MAX).filter(|(_, run)| !run.first_value.is_of(own));
-        let surplus: Vec<Range<u64>> = foreign.map(|(position, run)| position..position + run.len).collect();
-        for positions in &surplus {
-            let removed = self.remove_all(positions);
+        let foreign = self.message_ids.lanes().filter(|(_, lane)| !lane.first_value().is_of(own));
+        let surplus: RangeSet = foreign.map(|(_, lane)| lane.keys().clone()).collect();
+        for positions in surplus.bitmaps() {
+            let removed = self.remove_all(&positions);
             self.unsee_all(&removed);
         }
         // The other nodes have to learn what is missing here, before they send any later message.

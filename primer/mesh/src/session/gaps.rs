@@ -31,8 +31,11 @@ impl Gaps {
     /// Records that another node holds missing messages. Those that were not known of are waited for again.
     pub(super) fn add_elsewhere(&mut self, missing: &MessageIdSet) {
         let new = missing.without(&self.elsewhere);
-        self.is_unstored |= !new.is_empty();
         self.elsewhere.add(&new);
+        self.elsewhere.keep_last(DONE_RUNS_MAX);
+        // Messages beyond the bound look new in every report. Waiting for them again would stall the session forever.
+        let new = new.intersection(&self.elsewhere);
+        self.is_unstored |= !new.is_empty();
         self.given_up.subtract(&new);
         for (first, _) in new.runs() {
             if let Some(clear) = self.clear_up_to.get_mut(&first.writer) {
@@ -115,8 +118,8 @@ impl Gaps {
         self.elsewhere.keep_last(DONE_RUNS_MAX);
         self.is_unstored |= had_some && self.elsewhere.is_empty();
         // Each gap before a held message is followed by a run of seen messages, and must stay given up.
-        let runs_max = DONE_RUNS_MAX + seen.runs().len();
-        if self.given_up.runs().len() > 2 * runs_max {
+        let runs_max = DONE_RUNS_MAX + seen.run_count();
+        if self.given_up.run_count() > 2 * runs_max {
             self.given_up = self.given_up.without(seen);
             self.given_up.keep_last(runs_max);
         }

@@ -3,11 +3,10 @@
 //! The scheme is that of dotted version vectors (Preguiça et al., 2010), where a [`MessageId`] is called a *dot*, and
 //! its writer an *actor*.
 
-use std::collections::BTreeMap;
-
 use primer_core::time::ClusterTime;
+use primer_sets::{Bitmap, Numbered, RangeSet};
 
-use crate::{id::NodeId, run_map::Consecutive};
+use crate::id::NodeId;
 
 /// Bits of a writer ID that tell its node.
 const NODE_BITS: u64 = 0x3FF << 22;
@@ -37,13 +36,13 @@ pub struct MessageId {
     pub number: u64,
 }
 
-impl Consecutive for MessageId {
-    fn forward(self, steps: u64) -> Self {
-        self.with(self.number + steps)
+impl Numbered for MessageId {
+    fn number(self) -> u64 {
+        self.number
     }
 
-    fn steps_to(self, later: Self) -> Option<u64> {
-        self.number.steps_to(later.number).filter(|_| self.writer == later.writer)
+    fn with(self, number: u64) -> Self {
+        Self { number, ..self }
     }
 }
 
@@ -77,16 +76,15 @@ impl MessageId {
     }
 }
 
-/// Set of message IDs. Memory grows with the number of gaps, and not with the number of IDs.
+/// Set of message IDs. Memory grows with the number of gaps, up to about a bit for each ID between them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MessageIdSet {
-    /// First ID and last number of each run. Runs neither overlap nor touch.
-    runs: BTreeMap<MessageId, u64>,
-}
+pub struct MessageIdSet(RangeSet<MessageId>);
 
 impl From<MessageId> for MessageIdSet {
     fn from(message_id: MessageId) -> Self {
-        Self { runs: BTreeMap::from([(message_id, message_id.number)]) }
+        let mut set = Self::default();
+        set.insert(message_id);
+        set
     }
 }
 
@@ -102,47 +100,23 @@ impl MessageIdSet {
     }
 
     /// Adds the IDs of one writer from `first` to the number `last`.
-    pub fn insert_run(&mut self, mut first: MessageId, mut last: u64) {
-        if first.number > last {
-            return;
-        }
-        // Most IDs continue the last run of their writer.
-        if let Some((start, end)) = self.runs.range_mut(..=first.with(u64::MAX)).next_back()
-            && start.writer == first.writer
-            && end.checked_add(1) == Some(first.number)
-        {
-            *end = last;
-            return;
-        }
-        while let Some((start, end)) = self.run_up_to(first.with(last.saturating_add(1)))
-            && end.saturating_add(1) >= first.number
-        {
-            self.runs.remove(&start);
-            first = first.min(start);
-            last = last.max(end);
-        }
-        self.runs.insert(first, last);
+    pub fn insert_run(&mut self, first: MessageId, last: u64) {
+        self.0.insert(first, last);
+    }
+
+    /// Adds the IDs with some numbers of the writer of `scope`.
+    pub fn insert_bitmap(&mut self, scope: MessageId, numbers: &Bitmap) {
+        self.0.insert_bitmap(scope, numbers);
     }
 
     pub(super) fn remove_run(&mut self, first: MessageId, last: u64) {
-        while let Some((start, end)) = self.run_up_to(first.with(last))
-            && end >= first.number
-        {
-            self.runs.remove(&start);
-            if end > last {
-                self.runs.insert(first.with(last + 1), end);
-            }
-            if start < first {
-                self.runs.insert(start, first.number - 1);
-            }
-        }
+        self.0.remove(first, last);
     }
 
     /// Removes the lowest runs until at most `runs_max` are left.
     pub(super) fn keep_last(&mut self, runs_max: usize) {
-        while self.runs.len() > runs_max {
-            self.runs.pop_first();
-        }
+        let lowest: Vec<_> = self.runs().take(self.run_count().saturating_sub(runs_max)).collect();
+        lowest.into_iter().for_each(|(first, last)| self.remove_run(first, last));
     }
 
     /// Adds all IDs of another set.
@@ -160,8 +134,7 @@ impl MessageIdSet {
     pub fn without(&self, other: &Self) -> Self {
         let mut rest = self.clone();
         for (first, last) in self.runs() {
-            let from = other.run_up_to(first).map_or(first, |(start, _)| start);
-            other.runs.range(from..=first.with(last)).for_each(|(start, end)| rest.remove_run(*start, *end));
+            other.0.within(first, last).for_each(|(start, end)| rest.remove_run(start, end));
         }
         rest
     }
@@ -175,55 +148,62 @@ impl MessageIdSet {
     /// Returns the IDs in the first `runs_max` runs of one writer.
     #[must_use]
     pub fn of_writer(&self, writer: u64, runs_max: usize) -> Self {
-        let runs = self.runs.range(MessageId { writer, number: 0 }..=MessageId { writer, number: u64::MAX });
-        Self { runs: runs.take(runs_max).map(|(first, last)| (*first, *last)).collect() }
+        let mut some = Self::default();
+        let runs = self.0.within(MessageId { writer, number: 0 }, u64::MAX);
+        runs.take(runs_max).for_each(|(first, last)| some.insert_run(first, last));
+        some
     }
 
     /// Returns true if the set has the ID.
     #[must_use]
     pub fn contains(&self, message_id: MessageId) -> bool {
-        self.run_up_to(message_id).is_some_and(|(_, last)| message_id.number <= last)
+        self.0.contains(message_id)
     }
 
     /// Returns the number of consecutive IDs that the set has from `first` on.
     #[must_use]
     pub fn run_len_from(&self, first: MessageId) -> u64 {
-        let further = self.run_up_to(first).and_then(|(_, last)| last.checked_sub(first.number));
-        further.map_or(0, |further| further.saturating_add(1))
+        let run = self.0.run_from(first).filter(|(start, _)| *start == first);
+        run.map_or(0, |(_, last)| (last - first.number).saturating_add(1))
     }
 
-    /// Returns the number of consecutive IDs from `first` on that the set lacks.
-    pub(crate) fn gap_len_from(&self, first: MessageId) -> u64 {
-        if self.contains(first) {
-            return 0;
-        }
-        self.runs.range(first..=first.with(u64::MAX)).next().map_or(u64::MAX, |(next, _)| next.number - first.number)
+    /// Returns those of some numbers of the writer of `scope` that the set has. The bitmap must not be wider than
+    /// [`Bitmap::WIDTH_MAX`].
+    pub(crate) fn numbers_among(&self, scope: MessageId, numbers: &Bitmap) -> Bitmap {
+        self.0.intersection_in(scope, numbers)
     }
 
     /// Returns true if the set has no IDs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.runs.is_empty()
+        self.0.is_empty()
     }
 
     /// Returns the number of IDs.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.runs().fold(0, |sum, (first, last)| sum.saturating_add(last - first.number).saturating_add(1))
+        self.0.len()
     }
 
     /// Returns the first ID and the last number of each run of consecutive IDs, ascending.
-    pub fn runs(&self) -> impl ExactSizeIterator<Item = (MessageId, u64)> {
-        self.runs.iter().map(|(first, last)| (*first, *last))
+    pub fn runs(&self) -> impl Iterator<Item = (MessageId, u64)> {
+        self.0.iter()
+    }
+
+    /// Returns the number of runs, or slightly more.
+    #[must_use]
+    pub fn run_count(&self) -> usize {
+        self.0.run_count()
+    }
+
+    /// Returns the numbers in their stored form, each bitmap with an ID of its writer, ascending.
+    pub(crate) fn pieces(&self) -> impl Iterator<Item = (MessageId, Bitmap)> {
+        self.0.pieces()
     }
 
     /// Returns the last run of the same writer that begins at `message_id` or earlier.
     pub(super) fn run_up_to(&self, message_id: MessageId) -> Option<(MessageId, u64)> {
-        let (first, last) = match self.runs.last_key_value()? {
-            newest if *newest.0 <= message_id => newest, // spares most messages the search
-            _ => self.runs.range(..=message_id).next_back()?,
-        };
-        (first.writer == message_id.writer).then_some((*first, *last))
+        self.0.run_up_to(message_id)
     }
 }
 

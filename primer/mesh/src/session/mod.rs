@@ -48,7 +48,7 @@ pub use crate::copies::placement::{Candidate, View};
 use crate::{
     copies::redundancy::UnderReplicated,
     id::NodeId,
-    limits::{DONE_RUNS_MAX, LARGE_BACKLOG_MESSAGES, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX},
+    limits::{DONE_RUNS_MAX, HELD_BACK_BYTES, LARGE_BACKLOG_MESSAGES, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX},
 };
 
 /// Way on which a message reaches a replica.
@@ -432,10 +432,10 @@ impl SessionReplica {
         self.held.len()
     }
 
-    /// Returns the number of entries with which the memory of the replica grows. Consecutive messages share one.
+    /// Returns an estimate of the bytes that grow with the number of messages.
     #[must_use]
-    pub fn entry_count(&self) -> usize {
-        self.held.entry_count() + self.held_back()
+    pub fn memory(&self) -> usize {
+        self.held.heap_bytes() + self.held_back() * HELD_BACK_BYTES
     }
 
     /// Returns the held messages among `message_ids`, in the order of the queue.
@@ -592,7 +592,7 @@ impl SessionReplica {
     /// Bounds the set of done messages. A forgotten message is delivered again if a node still holds it.
     fn forget_oldest(&mut self) {
         // Runs between held messages join when these are done.
-        let excess = self.done.runs().len().saturating_sub(DONE_RUNS_MAX + self.held.message_ids().runs().len());
+        let excess = self.done.run_count().saturating_sub(DONE_RUNS_MAX + self.held.message_ids().run_count());
         let is_growing = |run: &(MessageId, u64)| {
             self.arrived.iter().any(|message_id| message_id.writer == run.0.writer)
                 && self.done.run_up_to(run.0.with(u64::MAX)) == Some(*run)

@@ -42,7 +42,7 @@ fn messages_that_expire_between_others_are_not_forgotten() {
     let (mut replica, view) = leader(4_000);
     for first in [1, 0] {
         (first..4_000).step_by(2).for_each(|position| replica.finish(position));
-        assert!(replica.poll(0, &view)[0].1.done.runs().len() <= RUNS_PER_WRITER_MAX);
+        assert!(replica.poll(0, &view)[0].1.done.run_count() <= RUNS_PER_WRITER_MAX);
     }
     assert_eq!(replica.report(Purpose::Offer).done.len(), 4_000);
 }
@@ -68,7 +68,7 @@ fn a_message_is_found_even_before_an_older_message() {
     replica.insert(3, early);
     let mut wanted = MessageIdSet::default();
     wanted.insert_run(early.with(999), u64::MAX);
-    assert_eq!(replica.find(&wanted).map(|(position, _)| position).collect::<Vec<_>>(), [998, 999, 3]);
+    assert_eq!(replica.find(&wanted).map(|(position, _)| position).collect::<Vec<_>>(), [3, 998, 999]);
 }
 
 /// Regression: the leader said "ready" after its follower had evicted confirmed copies.
@@ -255,6 +255,22 @@ fn one_search_settles_all_gaps_of_a_writer() {
     assert_eq!(search(&mut replica, 0, &cut_off(&whole)).len(), 1_000);
 }
 
+/// Regression: the peer listed more expired messages than the replica remembers. Each report made the forgotten ones
+/// look new, so the search never ended and the session stalled.
+#[test]
+fn repeated_report_does_not_reopen_gaps() {
+    let (mut replica, view) = leader(0);
+    let mut report = Report::empty(Purpose::Offer);
+    (1..1_000).for_each(|number| report.missing.insert(of_other(2 * number)));
+    replica.insert(0, of_other(2_000));
+    replica.handle_report(&view, OTHER, &report);
+    assert_eq!(deliver(&mut replica, 0), [0; 0]);
+    replica.poll(0, &view);
+    replica.stop_waiting();
+    replica.handle_report(&view, OTHER, &report);
+    assert_eq!(deliver(&mut replica, 0), [2_000]);
+}
+
 /// Regression: each search brought the run back, which the replica then forgot again.
 #[test]
 fn a_message_does_not_wait_for_done_ones_that_the_replica_has_forgotten() {
@@ -333,7 +349,8 @@ fn number() -> impl Strategy<Value = u64> {
 }
 
 fn message_ids() -> impl Strategy<Value = MessageIdSet> {
-    prop::collection::vec(number(), 0..13).prop_map(|numbers| MessageIdSet::from(&Runs { numbers }))
+    prop::collection::vec(number(), 0..13)
+        .prop_map(|numbers| MessageIdSet::from(&Runs { numbers, bitmaps: Vec::new() }))
 }
 
 proptest! {

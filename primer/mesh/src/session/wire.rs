@@ -2,6 +2,7 @@
 //! which frames and rows.
 
 use primer_core::{row::Reader, time::ClusterTime};
+use primer_sets::Bitmap;
 use prost::{
     DecodeError,
     bytes::{Buf, BufMut},
@@ -57,6 +58,9 @@ pub struct Addressees {
     /// have the next numbers in each session. With the first message they are a *bundle*, which gets one answer.
     #[prost(bytes = "vec", tag = "3")]
     pub more_payloads: Vec<u8>,
+    /// User name of the publisher, in whose share of the disk the messages count; empty if there is none.
+    #[prost(string, tag = "4")]
+    pub user: String,
 }
 
 impl Addressees {
@@ -174,11 +178,28 @@ pub struct SessionReport {
     missing: Option<Runs>,
 }
 
-/// [`MessageIdSet`] as three numbers for each run: writer, first number, count of further numbers.
+/// Encoding of a [`MessageIdSet`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Runs {
+    /// Three numbers for each run: writer, first number, count of further numbers.
     #[prost(uint64, repeated, tag = "1")]
     pub(super) numbers: Vec<u64>,
+    /// Runs with many holes.
+    #[prost(message, repeated, tag = "2")]
+    pub(super) bitmaps: Vec<SparseRun>,
+}
+
+/// Message IDs of one writer, as in [`Bitmap::to_parts`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct SparseRun {
+    #[prost(uint64, tag = "1")]
+    writer: u64,
+    #[prost(uint64, tag = "2")]
+    first: u64,
+    #[prost(uint64, tag = "3")]
+    width: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    bits: Vec<u8>,
 }
 
 /// Open exchanges between a client and its leader (MQTT 5.0, 4.3). The highest claim and version are valid.
@@ -301,9 +322,14 @@ impl Exchanges {
 
 impl From<&MessageIdSet> for Runs {
     fn from(set: &MessageIdSet) -> Self {
-        Self {
-            numbers: set.runs().flat_map(|(first, last)| [first.writer, first.number, last - first.number]).collect(),
+        let mut runs = Self::default();
+        for (MessageId { writer, .. }, numbers) in set.pieces() {
+            match numbers.to_parts() {
+                (first, width, bits) if bits.is_empty() => runs.numbers.extend([writer, first, width - 1]),
+                (first, width, bits) => runs.bitmaps.push(SparseRun { writer, first, width, bits }),
+            }
         }
+        runs
     }
 }
 
@@ -312,6 +338,10 @@ impl From<&Runs> for MessageIdSet {
         let mut set = Self::default();
         for &[writer, number, more] in runs.numbers.as_chunks().0 {
             set.insert_run(MessageId { writer, number }, number.saturating_add(more));
+        }
+        for SparseRun { writer, first, width, bits } in &runs.bitmaps {
+            let numbers = Bitmap::from_parts(*first, *width, bits).unwrap_or_default();
+            set.insert_bitmap(MessageId { writer: *writer, number: 0 }, &numbers);
         }
         set
     }

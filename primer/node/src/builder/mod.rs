@@ -224,6 +224,7 @@ fn open(node: &Node, data: Data, store: store::Options) -> Result<(), StartError
     });
     let (storage, state, report) =
         opened.map_err(|source| StartError::Store { directory: directory.clone(), source })?;
+    storage.store().on_alarm(Arc::clone(&node.parts.queues.timers).into());
     node.parts.services.keep_in(storage);
     node.backend().restore(found, &state);
     let directory = directory.display();

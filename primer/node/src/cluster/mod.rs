@@ -85,7 +85,6 @@ pub use primer_mesh::{
     membership::Membership,
     retained::{self, last_values},
     routes::{Audience, Interest, Reach},
-    run_map::RunMap,
     session::{self, admission::UnderReplicated},
     wall_clock::Skew,
 };

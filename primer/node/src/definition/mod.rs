@@ -305,17 +305,11 @@ pub struct DefinitionError {
 }
 
 impl Definition {
-    /// Returns the default definition of dead-letter queues: the oldest messages make room for new ones, messages do
-    /// not expire, and the number of deliveries is not limited.
+    /// Returns the default definition of dead-letter queues: messages do not expire, the number of deliveries is not
+    /// limited, and the oldest messages may be evicted at the disk limit.
     #[must_use]
     pub fn dead_letters() -> Self {
-        Self {
-            overflow: Full::DropOldest,
-            max_deliveries: 0,
-            max_messages: 100_000,
-            max_bytes: 256 << 20,
-            ..Self::default()
-        }
+        Self { overflow: Full::DropOldest, max_deliveries: 0, ..Self::default() }
     }
 
     /// Returns the high watermark in messages, if there is one.

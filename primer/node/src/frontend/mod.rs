@@ -38,7 +38,7 @@ pub use crate::{
         transaction::JointCommit,
     },
     queue::{Deferral, InTransit, OfferOptions, Offered, replication::replicator::QueueCopies},
-    store::{NodeStorage, Room, eviction::Holder},
+    store::NodeStorage,
     table::keyed::{
         KeyedTable, Saving,
         content::FoundRows,

@@ -288,7 +288,7 @@ impl RetainedState {
         if let Some(at_ms) = expires_at_ms.filter(|at_ms| *at_ms != NEVER_MS) {
             self.deadlines.insert(at_ms + 1, topic.into());
         }
-        self.charge.keep(budget, self.bytes, self.bytes as u64);
+        self.charge.keep(budget, self.bytes, store::disk_bytes(self.topics.len(), self.bytes as u64));
     }
 }
 

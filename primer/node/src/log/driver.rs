@@ -76,8 +76,7 @@ impl Driver {
         let mut incarnations = incarnations::begin(&logs, identity, &generations);
         shared.values().for_each(|log| log.state.lock().must_reconcile = incarnations.identity.must_reconcile);
         incarnations.own.is_stuck = incarnations.identity.must_reconcile;
-        if hard_state.voter.decided.rank.is_shared && host.services.storage().is_some_and(|storage| storage.is_damaged)
-        {
+        if hard_state.voter.decided.rank.is_shared && host.services.storage().is_some_and(NodeStorage::was_damaged) {
             incarnations.renew(random());
         }
         let machine = LogNode::new(

@@ -7,7 +7,6 @@ use primer_core::{
     message::{Message, NEVER_MS},
     properties::Properties,
     queue::Content,
-    shares::TenantId,
     time::SteadyTime,
 };
 use primer_mesh::queue::replicated::Replicable;
@@ -292,8 +291,8 @@ impl Content for Shared {
         self.0.key
     }
 
-    fn tenant(&self) -> TenantId {
-        TenantId::of_user(self.0.user.as_deref())
+    fn user(&self) -> Option<&Arc<str>> {
+        self.0.user.as_ref()
     }
 
     fn is_void(&self) -> bool {

@@ -30,10 +30,7 @@ use crate::{
         replication::{handover, replicator::QueueCopies, task},
         request_reply,
     },
-    store::{
-        self, NodeStorage, Room,
-        eviction::{self, Holder},
-    },
+    store::{self, NodeStorage},
     table::{
         Table,
         keyed::{self, KeyedTable},
@@ -295,12 +292,15 @@ impl<'n> Backend<'n> {
         queue::timers::lose(&self.node.parts.queues, lost);
     }
 
-    /// Evicts messages because the store's budget is used up: the oldest messages of the largest holders. Returns the
-    /// approximate number of freed bytes.
-    pub fn make_room(self, room: &Room, others: Vec<Box<dyn Holder>>) -> u64 {
-        let mut holders = queue::eviction::holders(&self.node.parts.queues);
-        holders.extend(others);
-        eviction::make_room(room, holders)
+    /// Answers [`store::EvictionRequest::Holders`] with the queues of the node and the `others` of the frontend.
+    pub fn set_holders(self, others: Vec<store::Holder>) {
+        queue::eviction::set_holders(&self.node.parts.queues, others);
+    }
+
+    /// Answers [`store::EvictionRequest::Remove`]: removes the victims from all queues. The frontend must have removed
+    /// its own.
+    pub fn evict(self, victims: store::Victims) {
+        queue::eviction::evict(&self.node.parts.queues, victims);
     }
 }
 

@@ -164,7 +164,7 @@ pub(crate) async fn read_all(
     });
     let Ok(Ok(loaded)) = tokio::time::timeout(TIMEOUT, told).await else { return all };
     for ((index, stub), one) in stubs.iter().zip(&loaded) {
-        let item = read(&services.clock, one, stub);
+        let item = read(storage, one, stub);
         if let (Some(item), Some(place)) = (item, all.get_mut(*index)) {
             place.2 = Some(Envelope::new(Arc::new(item), stub.position));
         }

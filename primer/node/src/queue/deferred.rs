@@ -3,9 +3,9 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use primer_core::message::Message;
-use primer_storage::{QueueId, Ticket};
+use primer_storage::Ticket;
 
-use crate::cluster::Confirmation;
+use crate::{cluster::Confirmation, store::content::Destination};
 
 /// Bytes of the unwritten messages of a queue at which all are written.
 const DEFERRED_BYTES_MAX: usize = 1 << 20;
@@ -29,8 +29,7 @@ impl Deferral {
 pub(crate) struct Unwritten {
     pub(crate) due_ms: u64,
     pub(crate) ticket: Arc<Ticket>,
-    pub(crate) place: (QueueId, u64),
-    pub(crate) note: Vec<u8>,
+    pub(crate) destination: Destination,
     pub(crate) message: Message,
     pub(crate) confirmation: Option<Arc<Confirmation>>,
 }
@@ -66,7 +65,7 @@ impl DeferredWrites {
 
     /// Returns true if the message at this position is unwritten, and no publisher waits for it.
     pub(super) fn is_unawaited(&self, position: u64) -> bool {
-        self.lines[0].binary_search_by_key(&position, |one| one.place.1).is_ok()
+        self.lines[0].binary_search_by_key(&position, |entry| entry.destination.position).is_ok()
     }
 
     pub(super) fn due_ms(&self) -> Option<u64> {

@@ -81,8 +81,7 @@ pub(crate) fn write_deferred(queues: &Arc<Queues>, due: Vec<Unwritten>) {
     let mut draft = Draft::default();
     let mut waiting = Vec::new();
     for one in due {
-        let (queue, position) = one.place;
-        content::write(&mut draft, storage, one.ticket, queue, position, &one.note, &one.message);
+        content::write(&mut draft, storage, one.ticket, &one.destination, &one.message);
         waiting.extend(one.confirmation);
     }
     if waiting.is_empty() {

@@ -1,43 +1,32 @@
-//! Queues as [holders](Holder) of messages that the store may have to evict.
+//! Eviction of the messages in queues at the store's disk limit.
 
 use std::sync::Arc;
 
 use super::{SharedQueue, queues::Queues};
-use crate::{
-    services::Handle,
-    store::eviction::{Holder, Holders},
-};
+use crate::store::{Holder, Victims, positions_of};
 
-/// Queue as a holder, with a tenant of its own.
-struct OfQueue(Handle<Queues>, Arc<SharedQueue>);
-
-impl Holder for OfQueue {
-    fn tenant(&self) -> usize {
-        Arc::as_ptr(&self.1) as usize
-    }
-
-    fn bytes(&self) -> u64 {
-        self.1.state.lock().machine.bytes()
-    }
-
-    fn each_stored(&self, show: &mut dyn FnMut(u64, u32) -> bool) {
-        self.1.with(&self.0, |state, _| {
-            state.machine.page_out();
-            state.machine.each_stored(show);
-        });
-    }
-
-    fn evict_below(&self, below: u64) {
-        self.1.with(&self.0, |state, _| state.machine.evict_below(below));
+/// Tells the store which queues may lose messages. Each has an account of its own. `others` are those of a frontend.
+pub(crate) fn set_holders(queues: &Arc<Queues>, mut others: Vec<Holder>) {
+    let holder = |shared_queue: &Arc<SharedQueue>| {
+        let state = shared_queue.state.lock();
+        let queue = state.kept.as_ref().filter(|_| state.machine.may_evict())?.id;
+        Some(Holder { queue, account: Arc::as_ptr(shared_queue) as usize })
+    };
+    others.extend(queues.registry.all().iter().filter_map(holder));
+    if let Some(storage) = queues.services.storage() {
+        storage.set_holders(others, &queues.services.budget);
     }
 }
 
-/// Returns the queues that may evict messages.
-pub(crate) fn holders(queues: &Arc<Queues>) -> Holders {
-    let may = |shared_queue: &Arc<SharedQueue>| {
-        let state = shared_queue.state.lock();
-        state.kept.is_some() && state.machine.may_evict()
-    };
-    let evicting = queues.registry.all().into_iter().filter(may);
-    evicting.map(|shared_queue| Box::new(OfQueue(queues.handle(), shared_queue)) as Box<dyn Holder>).collect()
+/// Removes the victims from all queues, and answers the store.
+pub(crate) fn evict(queues: &Arc<Queues>, victims: Victims) {
+    let Some(storage) = queues.services.storage() else { return };
+    for shared_queue in queues.registry.all() {
+        let Some(id) = shared_queue.state.lock().kept.as_ref().map(|kept| kept.id) else { continue };
+        let (expired, evicted) = (positions_of(&victims.expired, id), positions_of(&victims.evicted, id));
+        if !expired.is_empty() || !evicted.is_empty() {
+            shared_queue.with(queues, |state, _| state.machine.evict(expired, evicted));
+        }
+    }
+    storage.evicted(victims);
 }

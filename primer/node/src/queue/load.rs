@@ -6,25 +6,24 @@ use primer_core::queue::Stub;
 
 use super::record;
 use crate::{
-    clock::Clock,
     message::item::Item,
-    store::{Loaded, LoadedMessage, Location, content},
+    store::{Loaded, LoadedMessage, Location, NodeStorage, content},
 };
 
 /// Decodes a message that was read from the store.
-pub(crate) fn read(clock: &Clock, loaded: &Loaded, stub: &Stub) -> Option<Item> {
-    decode(clock, loaded.message.as_ref()?, stub, &mut None)
+pub(crate) fn read(storage: &NodeStorage, loaded: &Loaded, stub: &Stub) -> Option<Item> {
+    decode(storage, loaded.message.as_ref()?, stub, &mut None)
 }
 
 /// Decodes note and content. `last` is the publisher of the message before, whose name is shared if it is the same.
 pub(super) fn decode(
-    clock: &Clock,
+    storage: &NodeStorage,
     loaded: &LoadedMessage<impl AsRef<[u8]>>,
     stub: &Stub,
     last: &mut Option<Arc<str>>,
 ) -> Option<Item> {
     let note = record::read_note_after(loaded.note.as_ref(), last)?;
-    let expires_at_ms = stub.deadline_ms(clock.from_steady(note.expires_at(loaded.expires_steady_ms)));
+    let expires_at_ms = storage.deadline_ms(stub, note.expires_at(loaded.expires_steady_ms));
     let message = content::message(loaded.content.as_ref(), expires_at_ms)?;
     let at = Location::At { sequence: loaded.sequence, len: loaded.len };
     Some(Item::new(message, at, note.time_unix_ms, note.priority, note.extra))

@@ -277,10 +277,10 @@ impl Pusher<'_> {
             copy_of: None,
         };
         let mut taken = self.shared_queue.accept(queues, state, now_ms, offer).map_err(|why| self.refused(why))?;
-        if let (Some(ticket), Some(copy), Some((queue, note)), Some(storage)) =
-            (ticket, copy, taken.note.take(), queues.services.storage())
+        if let (Some(ticket), Some(copy), Some(destination), Some(storage)) =
+            (ticket, copy, taken.destination.take(), queues.services.storage())
         {
-            content::write(&mut state.draft, storage, ticket, queue, taken.position.0, &note, &copy);
+            content::write(&mut state.draft, storage, ticket, &destination, &copy);
         }
         Ok(taken)
     }

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     task::Waker,
 };
@@ -87,6 +87,8 @@ pub(crate) struct Registry {
     /// True once a queue has been bound. Saves taking the lock of `bindings`.
     has_bindings: AtomicBool,
     next_key: AtomicU64,
+    /// Number of queues. Saves taking the lock of `by_name`.
+    len: AtomicUsize,
     /// Serializes the creation, redefinition and removal of queues, so that bindings always match the definitions.
     changes: Mutex<()>,
 }
@@ -281,7 +283,10 @@ impl Registry {
         if gone.is_some() {
             self.unbind(&shared_queue);
             // Only after the store has the removal. Two queues with the same name could not be restored after a crash.
-            self.by_name.write().remove(name);
+            let mut by_name = self.by_name.write();
+            by_name.remove(name);
+            self.len.store(by_name.len(), Ordering::Relaxed);
+            drop(by_name);
             self.by_key.write().remove(&shared_queue.key);
         }
         wakers.into_iter().for_each(Waker::wake);
@@ -329,6 +334,7 @@ impl Registry {
                 storage.store().note(draft);
             }
             by_name.remove(&shared_queue.name);
+            self.len.store(by_name.len(), Ordering::Relaxed);
             by_key.remove(&shared_queue.key);
         }
         shared_queue.with(queues, |_, _| ()); // releases its charge
@@ -351,7 +357,12 @@ impl Registry {
 
     /// Returns the number of further queues that the node can have.
     pub(crate) fn names_left(&self) -> usize {
-        QUEUES_MAX.saturating_sub(self.by_name.read().len())
+        QUEUES_MAX.saturating_sub(self.len())
+    }
+
+    /// Returns the number of queues.
+    pub(crate) fn len(&self) -> usize {
+        self.len.load(Ordering::Relaxed)
     }
 
     /// Returns the queues that are bound to a filter matching this topic.
@@ -383,6 +394,7 @@ impl Registry {
                 return Err(QueueError::TooMany(QUEUES_MAX));
             }
             by_name.insert(Arc::clone(&shared_queue.name), Arc::clone(&shared_queue));
+            self.len.store(by_name.len(), Ordering::Relaxed);
         }
         self.by_key.write().insert(key, Arc::clone(&shared_queue));
         self.bind(&shared_queue);

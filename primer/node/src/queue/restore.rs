@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    ops::Range,
     sync::Arc,
 };
 
@@ -11,7 +10,7 @@ use primer_core::{
     shares::TenantId,
     time::SteadyTime,
 };
-use primer_mesh::{queue::replicated::FoundReplica, session::MessageId};
+use primer_mesh::queue::replicated::FoundReplica;
 
 use super::{
     record::{self, GroupRecord, IdRecord, IdleRecord, Note},
@@ -25,8 +24,7 @@ use crate::{
     message::item::{self, Shared},
     queue::queues::Queues,
     store::{
-        self, Change, Draft, Intervals, MessageMeta, NodeStorage, QueueId, QueueState, Run, ScanItem, StoreState,
-        Stored, content,
+        self, Change, Draft, MessageMeta, NodeStorage, QueueId, QueueState, Run, ScanItem, StoreState, Stored, content,
     },
 };
 
@@ -46,8 +44,6 @@ struct FoundQueue {
     groups: BTreeMap<GroupId, FoundGroup>,
     /// Number of messages, also of those that all groups have finished.
     messages: u64,
-    /// Positions of the messages that all groups have finished.
-    finished: Intervals,
     replica: FoundReplica,
 }
 
@@ -72,48 +68,43 @@ impl FoundQueue {
                 machine.restore_attempts(group, Position(*position), u32::from(*attempts));
             }
         }
-        Self { machine, groups, messages: 0, finished: Intervals::default(), replica: FoundReplica::default() }
+        Self { machine, groups, messages: 0, replica: FoundReplica::default() }
     }
 
     fn take(&mut self, clock: &Clock, state: &StoreState, run: &Run) {
-        let Range { start: mut first, end } = run.positions();
-        while first < end {
-            let alike_until = |FoundGroup { id, from }: &FoundGroup| match state.queue(*id) {
-                Some(known) if first >= *from => known.alike_until(first),
-                Some(_) => *from,
-                None => end,
-            };
-            let part_end = self.groups.values().map(alike_until).fold(end, u64::min);
-            self.take_alike(clock, state, &run.part(first..part_end), None);
-            first = part_end;
+        let mut rest = run.positions.clone();
+        while !rest.is_empty() {
+            // The messages that the same groups need as the first one.
+            let mut alike = rest.clone();
+            for FoundGroup { id, from } in self.groups.values() {
+                let needed = state.queue(*id).map(|known| known.held_among(&alike.slice(*from..u64::MAX)));
+                match needed.unwrap_or_default() {
+                    needed if needed.contains(rest.first()) => alike = needed,
+                    needed => alike.subtract(&needed),
+                }
+            }
+            rest.subtract(&alike);
+            self.take_alike(clock, state, &run.part(alike), None);
         }
     }
 
-    /// Takes messages that the same groups need.
-    fn take_alike(&mut self, clock: &Clock, state: &StoreState, run: &Run, due_ms: Option<u64>) {
-        let Run { position, meta, .. } = *run;
-        let count = u64::from(run.count);
+    /// Takes messages that the same groups need. Returns false if one of their positions is taken.
+    fn take_alike(&mut self, clock: &Clock, state: &StoreState, run: &Run, due_ms: Option<u64>) -> bool {
+        let position = run.positions.first();
         let wants = |group| {
             let FoundGroup { id, from } = self.groups[&group];
             position >= from && state.queue(id).is_some_and(|known| known.holds(position))
         };
         let span = store::span(clock, run, item::cost(0) as u32);
         let len = self.machine.len();
-        let tenant = TenantId::from_bits(meta.tenant);
-        if !self.machine.restore(meta.priority, due_ms, span, tenant, wants) {
-            return;
+        if !self.machine.restore(run.priority, due_ms, span, TenantId::from_bits(run.tenant), wants) {
+            return false;
         }
-        self.messages += count;
-        let is_finished = self.machine.len() == len;
-        if is_finished {
-            self.finished.insert(position, position + count - 1);
+        self.messages += run.positions.len();
+        if self.machine.len() == len {
+            self.replica.finished.insert_bitmap(0, &run.positions);
         }
-        let Some((writer, number)) = meta.message_id else { return };
-        if is_finished {
-            self.replica.finished.extend((0..count).map(|steps| MessageId { writer, number: number + steps }));
-        } else {
-            self.replica.message_ids.insert_run(position, MessageId { writer, number }, count);
-        }
+        true
     }
 }
 
@@ -130,6 +121,9 @@ impl FoundMessages {
         let is_queue = |id| state.queue(id).is_some_and(|queue| queue.name.first() == Some(&record::QUEUE));
         match scan_item {
             ScanItem::Run(run) if is_queue(run.queue) => self.found(state, run.queue).take(clock, state, run),
+            ScanItem::MessageIds(queue, lane) if is_queue(*queue) => {
+                self.found(state, *queue).replica.message_ids.insert_lane(0, &store::message_ids(lane));
+            }
             ScanItem::Message(stored) if is_queue(stored.queue) => self.take_whole(clock, state, stored),
             _ => return false,
         }
@@ -143,7 +137,12 @@ impl FoundMessages {
         };
         let due_ms = note.extra.due_at.map(|due| clock.from_steady(Some(due)));
         let run = Run::of(stored, meta_of(stored, &note));
-        self.found(state, stored.queue).take_alike(clock, state, &run, due_ms.filter(|at| *at > clock.now_ms()));
+        let found = self.found(state, stored.queue);
+        let is_new = found.take_alike(clock, state, &run, due_ms.filter(|at| *at > clock.now_ms()));
+        let message_ids = &mut found.replica.message_ids;
+        if let Some(message_id) = note.message_id.filter(|_| is_new && message_ids.get(stored.position).is_none()) {
+            message_ids.insert(stored.position, message_id);
+        }
     }
 
     fn found(&mut self, state: &StoreState, queue: QueueId) -> &mut FoundQueue {
@@ -215,10 +214,11 @@ fn restore_one(
     shared_queue: &Arc<SharedQueue>,
     store: &StoreState,
     (kept_id, known): (QueueId, &QueueState),
-    FoundQueue { mut machine, groups, messages, finished, mut replica }: FoundQueue,
+    FoundQueue { mut machine, groups, messages, mut replica }: FoundQueue,
 ) {
-    if queues.services.storage().is_some_and(|storage| storage.is_damaged) {
-        let missing = count_missing(known, machine.next_position().0, messages);
+    if let Some(lost) = queues.services.storage().and_then(|storage| storage.lost_before_start(kept_id)) {
+        let end = lost.run_up_to(u64::MAX).map_or(0, |(_, last)| last + 1).max(machine.next_position().0);
+        let missing = count_missing(known, end, messages);
         machine.count_lost(missing);
         queues.services.drops.add(Reason::Damaged, missing);
     }
@@ -256,7 +256,7 @@ fn restore_one(
                 && let Some(stored @ IdRecord { position, .. }) = IdRecord::read(value)
                 && key.len() > 1
             {
-                let is_here = finished.contains(position) || state.machine.get(Position(position)).is_some();
+                let is_here = replica.finished.contains(position) || state.machine.get(Position(position)).is_some();
                 if !is_here && (position >= next || known.holds(position)) {
                     // The message never reached the disk and was not acknowledged. Its publisher may send it again, and
                     // another message may get its position.
@@ -272,18 +272,17 @@ fn restore_one(
         }
         state.kept = Some(Box::new(kept));
         replica.entry = known.entries.get(record::REPLICA).unwrap_or_default().into();
-        let was_replicated =
-            !(replica.entry.is_empty() && replica.message_ids.is_empty() && replica.finished.is_empty());
+        let was_replicated = !(replica.entry.is_empty() && replica.message_ids.is_empty());
         state.found_replica = was_replicated.then(|| Box::new(replica));
         shared_queue.make_known(queues, state);
     });
 }
 
-/// Returns the number of messages that a queue holds and the store lacks. `found` messages are below the position
-/// `end`. Missing ones behind the last of them leave no trace.
+/// Returns the number of positions below `end` that a queue holds and the store lacks, given the number that were
+/// `found`. A queue records the end of every message, so unlike the store, this can count from the floor.
 fn count_missing(known: &QueueState, end: u64, found: u64) -> u64 {
     let Some(last) = end.checked_sub(1) else { return 0 };
-    let gone: u64 = known.gone().overlapping(0, last).map(|(first, end)| end.min(last) + 1 - first).sum();
+    let gone: u64 = known.gone().within(0, last).map(|(first, last)| last + 1 - first).sum();
     end.saturating_sub(known.floor() + gone + found)
 }
 

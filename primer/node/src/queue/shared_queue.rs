@@ -37,6 +37,7 @@ use primer_mesh::{
     },
     session::{MessageId, new_writer},
 };
+use primer_sets::Bitmap;
 
 use super::{
     dead_letter::{Ended, PendingDeadLetter, Verdict, leave},
@@ -50,10 +51,10 @@ use super::{
     replication::{
         copies::{Encoder, decode},
         outbox::Outbox,
-        replicated::{Machine, RUN_BYTES, Replicated},
+        replicated::{Machine, Replicated},
         replicator::DELETED,
     },
-    state::QueueState,
+    state::{KEYS_MEMORY_PART, QueueState},
 };
 use crate::{
     budget::KeptCharge,
@@ -70,10 +71,11 @@ use prost::Message as _;
 /// Size of a usual note, in bytes.
 const NOTE_BYTES: usize = 112;
 
-/// Divisor of the free memory for the messages that one queue keeps there although they are stored.
-const HOT_MEMORY_PART: usize = 4;
+/// Divisor of the memory limit. Stored messages stay in memory as long as less than this part is in use.
+const HOT_MEMORY_PART: usize = 2;
 
-/// Bytes of such messages that a queue may always keep: as many as it reads at once.
+/// Bytes of stored messages that a queue may always keep in memory, unless there are many queues: as many as it reads at
+/// once.
 const HOT_BYTES_MIN: usize = 256 << 10;
 
 /// Approximate memory of a queue without its messages, in bytes.
@@ -108,8 +110,8 @@ pub(crate) struct Taken {
     pub(crate) is_duplicate: bool,
     /// Acceptance by the machine. A queue on the disk also needs the acceptance of the store.
     pub(crate) accepted: Accepted,
-    /// Number of the queue in the store and the note to write about the message.
-    pub(crate) note: Option<(QueueId, Vec<u8>)>,
+    /// Place of the message in the store; `None` for a duplicate, and in a queue that is only in memory.
+    pub(crate) destination: Option<content::Destination>,
     /// True if the publisher does not wait for the store.
     pub(crate) is_at_once: bool,
 }
@@ -157,6 +159,7 @@ impl SharedQueue {
             charge: KeptCharge::default(),
             trimmed_bytes: 0,
             trimmed_at_ms: None,
+            blocker: None,
             armed_ms: u64::MAX,
             is_loading: false,
             is_ended: false,
@@ -264,6 +267,7 @@ impl SharedQueue {
             note.reserve(NOTE_BYTES);
             record::note(&mut note, priority, time_unix_ms, &extra, message_id);
         }
+        let user = extra.user.clone();
         let item = Item::new(message, at, time_unix_ms, priority, extra);
         let id = item.unique_id();
         let machine = &mut state.machine;
@@ -286,10 +290,11 @@ impl SharedQueue {
             state.trimmed_bytes = state.trimmed_bytes.saturating_sub(cost);
         }
         let is_at_once = state.definition.sync != Durability::Batch;
-        let note = state.kept.as_ref().map(|kept| kept.id).map(|queue| (queue, note));
+        let kept = state.kept.as_ref().filter(|_| !is_duplicate);
+        let destination = kept.map(|kept| content::Destination { queue: kept.id, position: position.0, note, user });
         let has_id = id.is_some();
         id.into_iter().for_each(|id| state.keep_id(queues, now_ms, &id, position));
-        if !is_duplicate && let Some(ticket) = offer.ticket.filter(|_| note.is_some()) {
+        if let Some(ticket) = offer.ticket.filter(|_| destination.is_some()) {
             ticket.add();
             // A copy is finished by the consumers of another node.
             let has_consumers = !state.inboxes.is_empty() || state.replicated.is_some();
@@ -301,7 +306,7 @@ impl SharedQueue {
                 kept.latency_probe.on_arrival(now_ms, storage.store().delivery_wait(), position.0, ticket);
             }
         }
-        Ok(Taken { position, is_duplicate, accepted, note: note.filter(|_| !is_duplicate), is_at_once })
+        Ok(Taken { position, is_duplicate, accepted, destination, is_at_once })
     }
 
     /// Returns a group, and adds it if it is missing.
@@ -484,8 +489,9 @@ impl SharedQueue {
     }
 
     fn end_load(self: &Arc<Self>, queues: &Arc<Queues>, to: NodeId, stubs: &[Stub], loaded: &[store::Loaded]) {
+        let Some(storage) = queues.services.storage() else { return };
         let results = stubs.iter().zip(loaded).map(|(stub, one)| {
-            let result = match read(&queues.services.clock, one, stub) {
+            let result = match read(storage, one, stub) {
                 Some(item) => Loaded::Message(Shared(Arc::new(item))),
                 None if one.is_unreadable => Loaded::Unreadable,
                 None => Loaded::Damaged,
@@ -584,14 +590,14 @@ impl SharedQueue {
             accepts_under_replication: true,
         };
         let taken = self.accept(queues, state, now_ms, offer)?;
-        if let (Some(ticket), Some((queue, note)), Some(storage)) = (ticket, taken.note, storage) {
-            content::write(&mut state.draft, storage, ticket, queue, taken.position.0, &note, &message);
+        if let (Some(ticket), Some(destination), Some(storage)) = (ticket, &taken.destination, storage) {
+            content::write(&mut state.draft, storage, ticket, destination, &message);
             if is_acknowledged {
                 state.draft.sync_soon();
             }
         }
         let position = taken.position.0;
-        finished.into_iter().for_each(|group| state.machine.settle(Some(group), position..position + 1));
+        finished.into_iter().for_each(|group| state.machine.settle(Some(group), &Bitmap::run(position, 1)));
         Ok(true)
     }
 }
@@ -698,7 +704,7 @@ impl SharedQueue {
             let (Some(storage), Some(one)) = (queues.services.storage(), loaded.first()) else { return };
             let mut draft = Draft::default();
             let mut begun = None;
-            match read(&queues.services.clock, one, &stub) {
+            match read(storage, one, &stub) {
                 Some(item) => {
                     let item = Arc::new(item);
                     let of = Arc::clone(&origin);
@@ -737,6 +743,7 @@ impl SharedQueue {
         if queues.replicator.is_on() {
             self.prepare_dispatch(queues, state, now_ms);
         }
+        state.machine.limit_keys(queues.services.budget.limit() / KEYS_MEMORY_PART);
         state.machine.dispatch(now_ms);
         let mut held: Vec<Held> = Vec::new();
         let mut events = std::mem::take(&mut state.events);
@@ -756,9 +763,7 @@ impl SharedQueue {
         }
         self.load(queues, state);
         if state.kept.is_some() {
-            state.machine.chill_above(
-                (queues.services.budget.free() / HOT_MEMORY_PART).clamp(HOT_BYTES_MIN, 2 * READY_HOT_BYTES),
-            );
+            state.machine.chill_above(hot_bytes_max(queues));
         }
         state.forget_ids(queues);
         if let Some(deferred) = &mut state.deferred {
@@ -786,10 +791,11 @@ impl SharedQueue {
         let bytes = QUEUE_BYTES
             + self.name.len()
             + state.machine.memory()
-            + state.replicated.as_ref().map_or(0, |one| QUEUE_BYTES + one.replica.run_count() * RUN_BYTES);
+            + state.replicated.as_ref().map_or(0, |replicated| QUEUE_BYTES + replicated.replica.memory());
         let bytes = if state.is_ended { 0 } else { bytes };
         let is_stored = state.kept.is_some() && !state.machine.may_evict() && !state.is_ended;
-        state.charge.keep(&queues.services.budget, bytes, if is_stored { state.machine.bytes() } else { 0 });
+        let disk_bytes = if is_stored { store::disk_bytes(state.machine.len(), state.machine.bytes()) } else { 0 };
+        state.charge.keep(&queues.services.budget, bytes, disk_bytes);
         if let Some((tenant, charge)) = &mut state.begun_by {
             charge.set(tenant, bytes);
         }
@@ -808,6 +814,7 @@ impl SharedQueue {
             match event {
                 Event::Deliver { group, consumer, lease, position, attempts, item } => {
                     state.note_attempt(group, position, attempts);
+                    state.note_blocker(group, &item, attempts);
                     let Some(inbox) = state.inboxes.get(&(group, consumer)) else { continue };
                     // An at-most-once group has one dispatcher, also in a cut.
                     let replicated = state.replicated.as_ref().filter(|_| lease.is_some());
@@ -843,7 +850,7 @@ impl SharedQueue {
                 }
                 Event::AllDone { group, positions, .. } => state.note_all_gone(Some(group), positions),
                 Event::AllGone { positions, fate } => {
-                    count(queues, fate, positions.end - positions.start);
+                    count(queues, fate, positions.len());
                     state.note_all_gone(None, positions);
                 }
             }
@@ -982,10 +989,11 @@ impl SharedQueue {
             // Under the same lock, so the store and the other nodes learn of this no later than of the message.
             for name in skipped_groups {
                 if let Some(group) = state.machine.group_named(name) {
-                    state.machine.settle(Some(group), position.0..position.0 + 1);
+                    state.machine.settle(Some(group), &Bitmap::run(position.0, 1));
                 }
             }
-            let (Some(ticket), Some((queue, note)), Some(storage)) = (ticket, taken.note, queues.services.storage())
+            let (Some(ticket), Some(destination), Some(storage)) =
+                (ticket, taken.destination, queues.services.storage())
             else {
                 return PushedInDraft { position, is_kept: false, is_held: false, is_duplicate };
             };
@@ -995,11 +1003,10 @@ impl SharedQueue {
             }
             if let Some(Deferral { delay_ms, .. }) = deferral {
                 let due_ms = now_ms.saturating_add(delay_ms);
-                let place = (queue, position.0);
-                let one = Unwritten { due_ms, ticket, place, note, message: message.clone(), confirmation: None };
+                let one = Unwritten { due_ms, ticket, destination, message: message.clone(), confirmation: None };
                 state.deferred.get_or_insert_default().add(one);
             } else {
-                content::write(draft, storage, ticket, queue, position.0, &note, message);
+                content::write(draft, storage, ticket, &destination, message);
             }
             let is_held = is_held && !is_duplicate;
             if is_held {
@@ -1017,6 +1024,15 @@ impl SharedQueue {
     }
 }
 
+/// Returns the bytes of stored messages that one queue may keep in memory. They only save reads, so all queues together
+/// must leave most of the memory to others.
+fn hot_bytes_max(queues: &Queues) -> usize {
+    let budget = &queues.services.budget;
+    let pool_bytes = budget.limit() / HOT_MEMORY_PART;
+    let guaranteed = HOT_BYTES_MIN.min(pool_bytes / 2 / queues.registry.len().max(1));
+    (pool_bytes.saturating_sub(budget.used()) / 2).clamp(guaranteed, 2 * READY_HOT_BYTES)
+}
+
 /// Reads messages that are only in the store back into memory when a consumer can take them.
 impl SharedQueue {
     /// Starts to read the messages for which a consumer waits.
@@ -1031,14 +1047,15 @@ impl SharedQueue {
         }
         state.is_loading = true;
         let wants = stubs.iter().map(|stub| want(kept.id, stub)).collect();
-        let clock = queues.services.clock.clone();
         let me = Arc::clone(self);
-        let queues = queues.handle();
+        let (for_decoding, queues) = (queues.handle(), queues.handle());
         let mut last = None;
         // Decoded before the lock is taken, so that the consumers can go on meanwhile.
         storage.store().load_with(
             wants,
-            move |index, one| load::decode(&clock, &one, &stubs[index], &mut last).map(Arc::new),
+            move |index, one| {
+                load::decode(for_decoding.services.storage()?, &one, &stubs[index], &mut last).map(Arc::new)
+            },
             move |loaded| {
                 me.with(&queues, |state, now_ms| {
                     state.is_loading = false;

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Range,
     sync::{Arc, atomic::Ordering},
     task::Waker,
     time::SystemTime,
@@ -13,6 +12,7 @@ use primer_core::{
     commit::Refused,
     limits::GROUPS_MAX,
     message::Message,
+    publishers::Limit,
     queue::{
         Attempts, ConsumerId, Credit, Event, GroupId, GroupOptions, GroupStats, Idle, Left, Overflow, Position, Queue,
         Receipt, Role, Stale, Verdict,
@@ -50,15 +50,28 @@ use crate::{
     definition::{Copies, Definition, Durability},
     drops::Reason,
     message::item::{Item, Shared},
-    store::{Change, CommitId, Draft, LatencyProbe, Location, QueueId},
+    store::{self, Bitmap, Change, CommitId, Draft, LatencyProbe, Location, QueueId},
 };
 
 /// Divisor of the memory limit. An owner whose queues take less than this part may still push after all stored messages
 /// together have used up their share.
 const SMALL_PART: usize = 32;
 
+/// Divisor of the memory limit. A stored queue that needs more for its spans and delays competes with retained messages.
+const INDEX_MEMORY_PART: usize = 8;
+
 /// Divisor of the memory limit for the identifiers that one queue remembers to detect duplicates.
 const DEDUPE_MEMORY_PART: usize = 8;
+
+/// Divisor of the memory limit for the busy keys of one group.
+pub(super) const KEYS_MEMORY_PART: usize = 4;
+
+/// Number of messages behind a failing one from which their key is reported as blocked.
+const BLOCKED_MESSAGES_MIN: usize = 1_000;
+
+/// Number of retries in a group from which their failures are no longer stored. Each stored count takes memory, and a
+/// place in every snapshot. After a restart, the other messages get more attempts than `max_deliveries`.
+const STORED_RETRIES_MAX: usize = 10_000;
 
 /// Time without a consumer after which the store records a group as idle, in milliseconds. Most consumers return
 /// earlier.
@@ -122,6 +135,8 @@ pub(crate) struct QueueState {
     pub(crate) trimmed_bytes: u64,
     /// Time at which the queue has last dropped a message for lack of room.
     pub(crate) trimmed_at_ms: Option<u64>,
+    /// Last message that was retried while many others waited for its key, and its group.
+    pub(crate) blocker: Option<(GroupId, Shared)>,
     /// Time for which the node's timer is set for this queue.
     pub(crate) armed_ms: u64,
     pub(crate) is_loading: bool,
@@ -156,16 +171,24 @@ impl QueueState {
         if may_trim && offer.copy_of.is_some() {
             self.machine.trim_excess(overflow, queues.services.clock.now_ms());
         }
-        // Copies can come faster than the disk takes them. The leader of a stored queue refuses them as well.
-        let is_stored_copy = offer.copy_of.is_some() && self.kept.is_some();
-        if may_trim && !is_stored_copy && self.crowds_others(&queues.services.budget) {
+        // A stored backlog takes too little memory for a trim to help.
+        if may_trim && self.kept.is_none() && self.crowds_others(&queues.services.budget) {
             self.make_way(&queues.services.budget, offer.message.len());
             if queues.services.budget.free() > offer.message.len() {
                 return Ok(());
             }
         }
         let tenant = TenantId::of_user(offer.options.extra.user.as_deref());
-        if is_own { Ok(()) } else { self.check_memory(queues, tenant, offer.message.len()) }
+        let stays_in_memory = offer.options.delay_ms > 0 || offer.options.extra.id.is_some();
+        let checked =
+            if is_own { Ok(()) } else { self.check_memory(queues, tenant, offer.message.len(), stays_in_memory) };
+        if checked.is_err() && self.kept.is_some() {
+            self.machine.page_out(); // the store may have written a burst, whose memory the next message needs
+            if queues.services.budget.free() < queues.services.budget.limit() / SMALL_PART {
+                self.machine.forget_publishers();
+            }
+        }
+        checked
     }
 
     pub(crate) fn overflow_for(&self, offer: &Offer<'_>, is_dead: bool) -> Overflow {
@@ -188,18 +211,19 @@ impl QueueState {
         let admitted = storage.admits_kept(&queues.services.budget);
         if admitted.is_err() && overflow == Overflow::DropOldest && storage.admits().is_ok() {
             // A short queue has not filled the disk, and fits into what the share leaves free.
-            let is_large = self.machine.bytes() > queues.services.budget.stored() / SMALL_PART as u64;
+            let is_large = store::disk_bytes(self.machine.len(), self.machine.bytes())
+                > queues.services.budget.stored() / SMALL_PART as u64;
             if is_large && self.trimmed_bytes == 0 {
-                self.thin_out();
+                self.thin_out(Limit::Disk);
             }
             return Ok(());
         }
         admitted
     }
 
-    fn thin_out(&mut self) {
+    fn thin_out(&mut self, limit: Limit) {
         let before = self.machine.bytes();
-        self.machine.thin_out();
+        self.machine.thin_out(limit);
         self.trimmed_bytes = before - self.machine.bytes();
     }
 
@@ -208,20 +232,30 @@ impl QueueState {
     fn make_way(&mut self, budget: &Budget, len: usize) {
         let cost = crate::message::item::cost(len) as u64;
         if self.trimmed_bytes < cost || self.charge.bytes() > budget.kept() / 2 {
-            self.thin_out();
+            self.thin_out(Limit::Memory);
         }
     }
 
     /// Returns true if the backlog takes memory that other queues and retained messages are about to need.
     fn crowds_others(&self, budget: &Budget) -> bool {
-        // Messages on their way to the disk give their memory back by themselves.
-        let bytes = if self.kept.is_some() { self.machine.index_memory() } else { self.machine.memory() };
+        let bytes = self.machine.memory();
         let is_small = bytes <= (budget.limit() / SMALL_PART).min(budget.free()) / 2;
-        !is_small && !self.machine.is_compact(budget.limit()) && budget.is_crowding(bytes, budget.kept())
+        !is_small && budget.is_crowding(bytes, budget.kept())
     }
 
-    /// Checks that the node has the memory for `bytes` more of a tenant in this queue.
-    pub(crate) fn check_memory(&self, queues: &Queues, tenant: TenantId, bytes: usize) -> Result<(), Refused> {
+    /// Checks that the node has the memory for `bytes` more of a tenant in this queue. `stays_in_memory` is true if the
+    /// message needs memory even after it is stored.
+    pub(crate) fn check_memory(
+        &self,
+        queues: &Queues,
+        tenant: TenantId,
+        bytes: usize,
+        stays_in_memory: bool,
+    ) -> Result<(), Refused> {
+        // Retained and delayed messages may use up their share, but a backlog on the disk does not need that memory.
+        let is_on_disk =
+            || self.kept.is_some() && self.machine.index_memory() <= queues.services.budget.limit() / INDEX_MEMORY_PART;
+        let needs_share = || stays_in_memory || !is_on_disk();
         // Owners with few bytes in queues may continue while those with many are refused. So may the other users of a
         // queue that one user has filled, but not with the last bytes.
         let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(tenant, _)| tenant.used());
@@ -229,7 +263,8 @@ impl QueueState {
         let is_anothers = || self.machine.is_filled_by_another(tenant);
         let has_reserve =
             || queues.services.budget.free() > queues.services.budget.limit() / SMALL_PART && is_anothers();
-        let is_too_much = || queues.services.budget.lacks_room_to_keep() && is_large() && !has_reserve();
+        let is_too_much =
+            || queues.services.budget.lacks_room_to_keep() && needs_share() && is_large() && !has_reserve();
         if queues.services.budget.free() <= bytes || is_too_much() {
             return Err(Refused::MemoryFull);
         }
@@ -696,11 +731,35 @@ impl QueueState {
         attempt > 1 || self.definition.max_deliveries > 0 && self.is_restored(position)
     }
 
+    /// Notes whether a delivered message holds up many others of its key.
+    #[inline]
+    pub(crate) fn note_blocker(&mut self, group: GroupId, item: &Shared, attempts: Attempts) {
+        let Some(key) = item.0.key else { return };
+        if attempts.failed > 0 && self.holds_up_many(group, key) {
+            self.blocker = Some((group, item.clone()));
+        } else {
+            self.blocker.take_if(|(blocked, blocker)| (*blocked, blocker.0.key) == (group, Some(key)));
+        }
+    }
+
+    /// Returns an ordering key whose first message keeps failing while many others wait for it.
+    pub(crate) fn blocked_key(&self) -> Option<String> {
+        let (group, Shared(item)) = self.blocker.as_ref()?;
+        let is_blocked = self.holds_up_many(*group, item.key?);
+        item.ordering_key().filter(|_| is_blocked).map(|key| String::from_utf8_lossy(key).into_owned())
+    }
+
+    fn holds_up_many(&self, group: GroupId, key: u64) -> bool {
+        self.machine.waiting_for_key(group, key) >= BLOCKED_MESSAGES_MIN || self.machine.is_blocked_by_keys(group)
+    }
+
     pub(crate) fn note_attempt(&mut self, group: GroupId, position: Position, attempts: Attempts) {
         // The end of the process counts as a failure only for a message that has given cause before. The others have
         // probably waited behind the culprit, and become suspects without a count.
         let failed = if attempts.is_redelivery() { attempts.number() } else { 0 };
-        self.store_failures(group, position, attempts, failed);
+        if attempts.is_suspect() || self.machine.retry_count(group) < STORED_RETRIES_MAX {
+            self.store_failures(group, position, attempts, failed);
+        }
     }
 
     /// Takes back the failure that was stored in advance for a delivery, which has now ended without blame.
@@ -755,11 +814,15 @@ impl QueueState {
     }
 
     /// Removes stored messages from the store: for one group, or for all.
-    pub(crate) fn note_all_gone(&mut self, group: Option<GroupId>, positions: Range<u64>) {
+    pub(crate) fn note_all_gone(&mut self, group: Option<GroupId>, positions: Bitmap) {
         let floor = self.floor();
         let Some(kept) = &mut self.kept else { return };
         let Some(queue) = group.map_or(Some(kept.id), |group| kept.groups.get(&group).copied()) else { return };
         kept.has_stored_gone = true;
+        // The groups may have stored the attempts of these messages.
+        for queue in kept.groups.values().filter(|_| group.is_none() && positions.first() < kept.attempted_below) {
+            self.draft.change(Change::AllGone { queue: *queue, positions: positions.clone(), floor });
+        }
         self.draft.change(Change::AllGone { queue, positions, floor });
     }
 

@@ -3,6 +3,7 @@
 
 use std::{
     sync::{Arc, Weak},
+    task::Wake,
     time::Duration,
 };
 
@@ -13,11 +14,11 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::shared_queue::QueueKey;
+use super::{eviction, shared_queue::QueueKey};
 use crate::{
     clock::Clock,
     queue::queues::Queues,
-    store::{NodeStorage, Positions, eviction},
+    store::{EvictionRequest, NodeStorage, Positions},
 };
 
 /// Time between two looks at all queues.
@@ -62,12 +63,18 @@ impl Timers {
     }
 }
 
+/// Lets the store wake the task, which answers its eviction requests.
+impl Wake for Timers {
+    fn wake(self: Arc<Self>) {
+        self.nudge();
+    }
+}
+
 /// Runs until the node stops or all of its handles are dropped. The task holds the node only while it works, and not
 /// while it waits.
 pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<Timers>, clock: Clock) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     let mut next_look = Instant::now();
-    let mut answered = 0;
     let mut counted_ms = 0;
     loop {
         let mut next = next_sweep.min(next_look);
@@ -88,10 +95,10 @@ pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<Timers>, clock: Clock) {
         };
         look_at_due(&queues).await;
         queues.dead_letters.complete(&queues);
+        make_room(&queues);
         if Instant::now() >= next_look {
             queues.services.storage().into_iter().for_each(NodeStorage::look_at_clock);
             count_missed_time(&queues, &mut counted_ms);
-            make_room(&queues, &mut answered);
             handle_damage(&queues);
             next_look = Instant::now() + CLOCK_INTERVAL;
         }
@@ -105,6 +112,7 @@ pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<Timers>, clock: Clock) {
 /// Corrects the expiry of restored messages once the node [learns](Clock::newly_missed_ms) how long it was off.
 fn count_missed_time(queues: &Arc<Queues>, counted_ms: &mut i64) {
     let Some(by_ms) = queues.services.clock.newly_missed_ms(counted_ms) else { return };
+    queues.services.storage().into_iter().for_each(|storage| storage.set_missed_ms(*counted_ms));
     for shared_queue in queues.registry.all() {
         shared_queue.with(queues, |state, _| {
             let restored_below = state.kept.as_ref().map_or(0, |kept| kept.restored_below);
@@ -154,13 +162,12 @@ async fn sweep(queues: &Arc<Queues>) {
 
 /// Evicts messages from queues when the store's budget is used up. If the node has a frontend, the frontend does this
 /// instead, because it has messages of its own in the store.
-fn make_room(queues: &Arc<Queues>, answered: &mut u64) {
+fn make_room(queues: &Arc<Queues>) {
     let Some(storage) = queues.services.storage().filter(|_| !queues.services.has_frontend()) else { return };
-    let asked = storage.store().room();
-    if asked.number > *answered {
-        let freed = eviction::make_room(&asked, super::eviction::holders(queues));
-        storage.store().evicted(asked.number, freed);
-        *answered = asked.number;
+    match storage.store().take_eviction_request() {
+        Some(EvictionRequest::Holders) => eviction::set_holders(queues, Vec::new()),
+        Some(EvictionRequest::Remove(victims)) => eviction::evict(queues, victims),
+        None => {}
     }
 }
 
@@ -177,7 +184,7 @@ pub(crate) fn lose(queues: &Arc<Queues>, lost: &Positions) {
     for shared_queue in queues.registry.all() {
         shared_queue.with(queues, |state, _| {
             let Some(positions) = state.kept.as_ref().and_then(|kept| lost.get(&kept.id)) else { return };
-            positions.iter().for_each(|(first, last)| state.machine.lose_all(first..last + 1));
+            positions.bitmaps().for_each(|positions| state.machine.lose_all(&positions));
         });
     }
 }

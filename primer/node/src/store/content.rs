@@ -7,20 +7,34 @@ use primer_core::{message::Message, time::SteadyTime};
 
 use super::{Destinations, Draft, NodeStorage, QueueId, Ticket};
 
+/// The only destination of a message.
+#[derive(Debug)]
+pub(crate) struct Destination {
+    pub(crate) queue: QueueId,
+    pub(crate) position: u64,
+    pub(crate) note: Vec<u8>,
+    /// User name of the publisher.
+    pub(crate) user: Option<Arc<str>>,
+}
+
 /// Adds a message with one destination to a draft.
 pub(crate) fn write(
     draft: &mut Draft,
     storage: &NodeStorage,
     ticket: Arc<Ticket>,
-    queue: QueueId,
-    position: u64,
-    note: &[u8],
+    to: &Destination,
     message: &Message,
 ) {
     let mut destinations = Destinations::default();
-    destinations.push(queue, position, note);
+    destinations.push(to.queue, to.position, &to.note);
     let head = head(message.topic(), message.properties());
     let content = [&head[..], message.topic().as_bytes(), message.properties(), message.payload()];
     let expires_at = storage.to_steady(message.expires_at_ms());
-    draft.message(ticket, &destinations, expires_at.map(SteadyTime::as_ms), &content);
+    draft.message_from(
+        to.user.as_deref().unwrap_or_default(),
+        ticket,
+        &destinations,
+        expires_at.map(SteadyTime::as_ms),
+        &content,
+    );
 }

@@ -1,22 +1,22 @@
 //! Durable store of a node: wraps the store of `primer-storage` and converts times and refusals.
 
 pub mod content;
-pub(crate) mod eviction;
 pub(crate) mod table_name;
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicI64, AtomicU64, Ordering},
 };
 
 use parking_lot::Mutex;
 use primer_core::{
-    backlog::{Position, Span, Stub, Tolerance},
+    backlog::{Span, Stub},
     commit::{Durable, Refused},
+    message::hastened,
     time::SteadyTime,
 };
-use primer_mesh::disk_stall::StallDetector;
-use primer_storage::Refusal;
+use primer_mesh::{disk_stall::StallDetector, session::MessageId};
+use primer_storage::{EvictionTerms, Refusal};
 
 use crate::{
     budget::Budget,
@@ -26,11 +26,12 @@ use crate::{
 
 pub use self::table_name::{TABLE_STAMP, read_table_name, table_name};
 pub use crate::clock::Stamp;
+pub use primer_sets::{Bitmap, Lane, RangeSet, RunMap};
 pub use primer_storage::{
-    Cause, Change, CommitId, Destinations, Disk, DiskError, Draft, Folder, FolderError, Image, ImageHandle, Intervals,
-    LatencyProbe, Loaded, LoadedMessage, Location, MessageMeta, MetaReader, Move, OpenError, Options, PackedMap,
-    Patience, Positions, QueueId, QueueState, Report, Room, Run, ScanItem, Store, StoreState, StoreStats, Stored, Sync,
-    Ticket, Want, Wear,
+    Cause, Change, CommitId, Destinations, Disk, DiskError, Draft, EvictionRequest, Folder, FolderError, Holder, Image,
+    ImageHandle, LatencyProbe, Loaded, LoadedMessage, Location, MessageMeta, MetaReader, Move, OpenError, Options,
+    PackedMap, Patience, Positions, QueueId, QueueState, Report, Run, ScanItem, Store, StoreState, StoreStats, Stored,
+    Sync, Ticket, Victims, Want, Wear,
     limits::BUDGET_BYTES_MIN,
     offline::{Building, Checked, FileCheck, FileStats, Reading, check},
 };
@@ -108,24 +109,55 @@ pub fn release(at: &Location) {
     }
 }
 
+/// Estimates the disk space of messages that have `bytes` together. A message of just over half a page takes a whole one.
+pub(crate) fn disk_bytes(messages: usize, bytes: u64) -> u64 {
+    let mean_len = bytes.checked_div(messages as u64).unwrap_or(0);
+    messages as u64 * primer_storage::record_cost(u32::try_from(mean_len).unwrap_or(u32::MAX))
+}
+
 /// Returns the request for a stored message of a queue.
 #[must_use]
 pub const fn want(queue: QueueId, stub: &Stub) -> Want {
-    Want { sequence: stub.reference, slack: stub.tolerance.references, queue, position: stub.position.0 }
+    Want { sequence: stub.reference, slack: stub.slack, queue, position: stub.position.0 }
 }
 
 /// Returns the messages of a run as a queue keeps them. Each costs `overhead_bytes` beside its content.
 #[must_use]
 pub fn span(clock: &Clock, run: &Run, overhead_bytes: u32) -> Span {
-    let all = Stub {
-        position: Position(run.position),
+    Span {
+        positions: run.positions.clone(),
         reference: run.sequence,
+        slack: run.slack,
         len: run.len,
-        cost: run.content_len.saturating_add(u32::from(run.count) * overhead_bytes),
-        expires_at_ms: clock.from_steady(run.meta.expires_steady_ms.map(SteadyTime::from_ms)),
-        tolerance: Tolerance { references: run.slack, expiry_ms: run.expiry_slack_ms },
-    };
-    Span { all, count: run.count }
+        cost: run.content_len.saturating_add(run.positions.len() as u32 * overhead_bytes),
+        expires_at_ms: clock.from_steady(run.expires_steady_ms.map(SteadyTime::from_ms)),
+    }
+}
+
+/// Converts the message IDs that the store reports at startup.
+#[must_use]
+pub fn message_ids(lane: &Lane<(u64, u64)>) -> Lane<MessageId> {
+    let (writer, number) = lane.first_value();
+    lane.with_scope(MessageId { writer, number })
+}
+
+/// Returns the positions of one queue; none if the queue is not listed.
+#[must_use]
+pub fn positions_of(all: &Positions, queue: QueueId) -> &RangeSet {
+    static NONE: RangeSet = RangeSet::new();
+    all.get(&queue).unwrap_or(&NONE)
+}
+
+/// Divisor of the memory limit for [`EvictionTerms::hole_bytes_max`]. At 64 MiB, that spares about 65,000 scattered messages.
+const HOLE_MEMORY_PART: usize = 32;
+
+/// Eviction of live messages at the disk limit.
+#[derive(Debug, Clone)]
+pub struct Eviction {
+    /// Time in the node's milliseconds.
+    pub at_ms: u64,
+    /// Name of the user who has lost the most; empty for anonymous publishers.
+    pub user: String,
 }
 
 /// Durable store of a node, with the node's clock and its queue of retained messages.
@@ -134,13 +166,16 @@ pub struct NodeStorage {
     store: Store,
     /// Disk of the store, which also has the files of logs.
     pub(crate) disk: Arc<dyn Disk>,
-    /// True if the start has found damage.
-    pub(crate) is_damaged: bool,
+    /// Messages that were lost to damage before startup; `None` if startup found no damage.
+    lost: Option<Positions>,
     clock: Clock,
     /// Time of the last comparison with the wall clock.
     stamped: Mutex<Stamp>,
     /// Sequence number above those of all records that the start has found.
     restored_below: u64,
+    /// Correction of the deadlines in these records; see [`Clock::newly_missed_ms`].
+    missed_ms: AtomicI64,
+    last_eviction: Mutex<Option<Eviction>>,
     /// True while the disk finishes no commit.
     is_hung: Watched<bool>,
     stall_detector: Mutex<StallDetector<CommitId>>,
@@ -169,14 +204,18 @@ impl NodeStorage {
             if !std::mem::replace(&mut has_time, true) {
                 stamp_of(state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
             }
-            let run = match scan_item {
-                ScanItem::Message(stored) => Run::of(&stored, MessageMeta::default()),
-                ScanItem::Run(run) => run,
+            let (queue, last_position, last_sequence) = match scan_item {
+                ScanItem::Message(stored) => (stored.queue, stored.position, stored.sequence),
+                ScanItem::Run(run) => {
+                    let last = run.positions.last();
+                    (run.queue, last, run.sequence_at(last) + u64::from(run.slack))
+                }
+                ScanItem::MessageIds(..) => return visit(state, scan_item),
             };
-            if state.queue(run.queue).is_some_and(|queue| &*queue.name == RETAINED) {
-                retained_below = run.position.saturating_add(run.count.into()).max(retained_below);
+            if state.queue(queue).is_some_and(|queue| &*queue.name == RETAINED) {
+                retained_below = last_position.saturating_add(1).max(retained_below);
             }
-            restored_below = restored_below.max(run.sequence + u64::from(run.count) + u64::from(run.slack));
+            restored_below = restored_below.max(last_sequence + 1);
             visit(state, scan_item);
         })?;
         let mut draft = Draft::default();
@@ -196,13 +235,14 @@ impl NodeStorage {
         let stamped = clock.clone();
         store.on_commit(move || stamp(queue, stamped.stamp()));
         let stamped = Mutex::new(clock.stamp());
-        let is_damaged = report.files_damaged() > 0 || report.damaged > 0;
         Ok((
             Self {
                 store,
                 disk: borrowed,
-                is_damaged,
+                lost: (report.files_damaged() > 0 || report.damaged > 0).then(|| report.lost.clone()),
                 restored_below,
+                missed_ms: AtomicI64::new(0),
+                last_eviction: Mutex::default(),
                 clock: clock.clone(),
                 stamped,
                 is_hung: Watched::default(),
@@ -218,6 +258,61 @@ impl NodeStorage {
     #[must_use]
     pub const fn is_restored(&self, sequence: u64) -> bool {
         sequence < self.restored_below
+    }
+
+    /// Returns true if startup found damage.
+    pub(crate) const fn was_damaged(&self) -> bool {
+        self.lost.is_some()
+    }
+
+    /// Returns the messages that a queue lost before startup; `None` if startup found no damage.
+    #[must_use]
+    pub fn lost_before_start(&self, queue: QueueId) -> Option<&RangeSet> {
+        self.lost.as_ref().map(|lost| positions_of(lost, queue))
+    }
+
+    /// Returns the deadline of a loaded message in the node's milliseconds, given the time in its record.
+    #[must_use]
+    pub fn deadline_ms(&self, stub: &Stub, recorded: Option<SteadyTime>) -> u64 {
+        let missed_ms = if self.is_restored(stub.reference) { self.missed_ms.load(Ordering::Relaxed) } else { 0 };
+        hastened(self.clock.from_steady(recorded), missed_ms).min(stub.expires_at_ms)
+    }
+
+    /// Corrects the deadlines in the records of earlier processes.
+    pub(crate) fn set_missed_ms(&self, missed_ms: i64) {
+        self.missed_ms.store(missed_ms, Ordering::Relaxed);
+    }
+
+    /// Answers [`EvictionRequest::Holders`].
+    pub(crate) fn set_holders(&self, holders: Vec<Holder>, budget: &Budget) {
+        // If the clock was ahead at the start, older records expire later than they say.
+        let now = self.clock.steady_time().as_ms().saturating_add_signed(self.missed_ms.load(Ordering::Relaxed).min(0));
+        let hole_bytes_max = budget.limit() / HOLE_MEMORY_PART;
+        self.store.set_holders(EvictionTerms { holders, now_steady_ms: now, hole_bytes_max });
+    }
+
+    /// Answers [`EvictionRequest::Remove`], after the removal of the victims was submitted.
+    pub(crate) fn evicted(&self, victims: Victims) {
+        self.store.evicted();
+        if victims.evicted.is_empty() {
+            return;
+        }
+        let mut last = self.last_eviction.lock();
+        if last.as_ref().is_none_or(|last| last.user != victims.user) {
+            let limit_bytes = self.store.options().budget_bytes;
+            tracing::warn!(
+                user = victims.user,
+                limit_bytes,
+                "disk limit reached; evicting the largest user's oldest messages"
+            );
+        }
+        *last = Some(Eviction { at_ms: self.clock.now_ms(), user: victims.user });
+    }
+
+    /// Returns the last eviction of live messages in this process.
+    #[must_use]
+    pub fn last_eviction(&self) -> Option<Eviction> {
+        self.last_eviction.lock().clone()
     }
 
     /// Returns the underlying store.

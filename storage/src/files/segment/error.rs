@@ -8,7 +8,7 @@ use std::{
 use crate::limits::READ_ERRORS_MAX;
 
 /// Format that this build writes, and the newest format that it reads.
-pub(crate) const FORMAT: u8 = 5;
+pub(crate) const FORMAT: u8 = 6;
 
 /// Error of an operation on a segment.
 #[derive(Debug, thiserror::Error)]

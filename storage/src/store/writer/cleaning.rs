@@ -61,13 +61,14 @@ impl Cleaner {
     /// Begins to clean a segment, unless that one is still being emptied.
     ///
     /// A backlog that drains empties one segment after the other, and to copy the rest of each would be a waste.
-    pub(super) fn choose(&mut self, stream: &mut Stream) {
+    /// `can_evict` is false if compaction is the only way to free space.
+    pub(super) fn choose(&mut self, stream: &mut Stream, can_evict: bool) {
         let spared = self.spared.take();
         if self.cleaning.is_some() {
             return;
         }
         let numbers: Vec<u64> = stream.shared.segments.read().keys().copied().collect();
-        let Some(Candidate { number, may_wait }) = self.worth_cleaning(stream, &numbers) else { return };
+        let Some(Candidate { number, may_wait }) = self.worth_cleaning(stream, &numbers, can_evict) else { return };
         let cost = stream.ledger.cost(number);
         let unchanged = spared.filter(|spared| (spared.number, spared.cost) == (number, cost));
         let until = unchanged.map_or(stream.now + DRAIN_PAUSE_MAX, |spared| spared.until);
@@ -82,7 +83,7 @@ impl Cleaner {
 
     /// Returns the segment to clean: a damaged one first, so that later starts do not find the damage again, then an
     /// oversized one, then the emptiest.
-    fn worth_cleaning(&self, stream: &Stream, numbers: &[u64]) -> Option<Candidate> {
+    fn worth_cleaning(&self, stream: &Stream, numbers: &[u64], can_evict: bool) -> Option<Candidate> {
         let room = stream.rotate_at().saturating_sub(stream.active_bytes) + stream.free_slots() * stream.rotate_at();
         // The rest of the reserve is for the state, and for cleaning that frees more than it takes.
         let room = if stream.reserve.lacks_room() { room.min(RESERVE_SHARE_BYTES) } else { room };
@@ -98,16 +99,20 @@ impl Cleaner {
         let segments = stream.shared.segments.read();
         let is_oversized = |number: &&u64| segments.get(number).is_some_and(|segment| stream.is_oversized(segment));
         if let Some(oversized) = numbers.iter().filter(may_be).find(is_oversized) {
-            return (!stream.is_making_room()).then_some(Candidate { number: *oversized, may_wait: false });
+            let must_evict = can_evict && stream.oversized_excess() > 0;
+            return (!must_evict).then_some(Candidate { number: *oversized, may_wait: false });
         }
         drop(segments);
-        // Cleaning is worthwhile for up to an eighth of a segment at any time, and for up to half a segment when space
-        // is needed and no eviction is in progress.
-        let is_needed = stream.is_pressed() && !stream.is_making_room();
-        let share = if is_needed { 2 } else { SPARSE_SHARE };
-        let sparse = || numbers.iter().filter(may_be).filter(|number| stream.is_emptier_than(**number, share));
-        let emptiest = sparse().min_by_key(|number| stream.ledger.cost(**number))?;
-        let may_wait = sparse().count() == 1 && !stream.is_pressed() && !stream.reserve.lacks_room();
+        let is_pressed = stream.is_pressed();
+        let garbage = || numbers.iter().filter(may_be).map(|number| stream.garbage_in(*number)).sum::<u64>();
+        // Less garbage frees no file. It is usually the consumed start of a backlog, whose rest is evicted next.
+        let compacts = is_pressed && (!can_evict || garbage() >= stream.usual_segment_bytes);
+        let is_worthwhile = |number: &&u64| {
+            stream.is_emptier_than(**number, SPARSE_SHARE) || (compacts && stream.garbage_in(**number) > 0)
+        };
+        let worthwhile = || numbers.iter().filter(may_be).filter(is_worthwhile);
+        let emptiest = worthwhile().min_by_key(|number| stream.ledger.cost(**number))?;
+        let may_wait = worthwhile().count() == 1 && !is_pressed && !stream.reserve.lacks_room();
         Some(Candidate { number: *emptiest, may_wait })
     }
 
@@ -310,6 +315,7 @@ fn move_here(stream: &mut Stream, from: u64, records: &[Moving]) -> Result<(), S
         }
         other => other?,
     };
+    stream.add_to_index(stream.active_number, rows.kept);
     stream.active_bytes += weight.file_bytes;
     stream.ledger.weigh(stream.active_number, weight);
     stream.has_unconfirmed_commit = true;

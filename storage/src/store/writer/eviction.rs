@@ -1,110 +1,125 @@
-//! Requests to the owner of the store to evict its oldest messages, at the high watermark of the disk budget.
+//! The writer's side of an [eviction](crate::store::eviction): it makes the requests, and selects the victims.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Instant,
+use std::{sync::atomic::Ordering, time::Instant};
+
+use super::{
+    selection::{Recount, Selection, Spared},
+    stream::Stream,
 };
-
-use super::stream::Stream;
 use crate::{
-    files::segment::Segment,
-    format::block::Weight,
-    limits::{ROOM_REST, ROOM_TIMEOUT},
-    store::eviction::Room,
+    files::run::MetaReader,
+    limits::ROOM_REST,
+    store::eviction::{EvictionRequest, Exchange},
 };
 
-/// Part of the writer that asks for evictions, and lets publishers wait for them.
-#[derive(Debug, Default)]
+/// Part of the writer that evicts messages.
+#[derive(Debug)]
 pub(super) struct Evictor {
-    /// Time until which publishers wait for an eviction.
-    making_room_until: Option<Instant>,
+    meta_reader: Option<MetaReader>,
+    phase: Phase,
+    spared: Spared,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Idle,
+    AwaitingHolders,
+    Selecting(Box<Selection>),
+    /// `held` is the number of positions in sealed segments before the removal.
+    AwaitingRemoval {
+        recounts: Vec<Recount>,
+        held: u64,
+    },
+    /// The last eviction removed nothing. The next one waits until this time, or for the next segment.
+    Exhausted {
+        until: Instant,
+        active_number: u64,
+    },
 }
 
 impl Evictor {
-    /// Returns the time until which publishers wait for an eviction; `None` if they do not wait.
-    pub(super) const fn making_room_until(&self) -> Option<Instant> {
-        self.making_room_until
+    pub(super) fn new(meta_reader: Option<MetaReader>) -> Self {
+        Self { meta_reader, phase: Phase::Idle, spared: Spared::default() }
     }
 
-    /// Requests the eviction of the messages in the oldest segments.
-    pub(super) fn evict_oldest(&mut self, stream: &Stream) {
-        let segments = stream.shared.segments.read();
-        if segments.len() < stream.ledger.segments().count() {
-            return; // the oldest segment is known only when all are open
-        }
-        let mut missing_bytes = stream.missing_bytes();
-        let mut first_to_stay = 0;
-        for segment in segments.values().take(segments.len() - 1) {
-            first_to_stay += usize::from(missing_bytes > 0);
-            missing_bytes = missing_bytes.saturating_sub(stream.charge(segment));
-        }
-        let mut base = segments.values().nth(first_to_stay).map(|segment| segment.about.base);
-        let mut wanted: u64 = segments.keys().take(first_to_stay).map(|number| stream.ledger.live(*number).bytes).sum();
-        if let Some((number, oldest)) = segments.first_key_value().filter(|(_, oldest)| stream.is_oversized(oldest)) {
-            // The newest messages of an oversized segment stay, as many as there is room for. The estimate
-            // assumes records of equal size.
-            let bytes = stream.ledger.live(*number).bytes.max(1);
-            wanted = bytes_to_evict(stream, oldest);
-            let end = oldest.last().ok().flatten().map_or(stream.next_sequence, |(last, _)| last + 1);
-            let stay = u128::from(end - oldest.about.base) * u128::from(bytes - wanted) / u128::from(bytes);
-            base = Some(end - u64::try_from(stay).unwrap_or(0));
-        }
-        drop(segments);
-        base.into_iter().for_each(|base| self.ask_for_room(stream, base, wanted));
+    /// Returns true from the first request of an eviction until its victims are removed.
+    pub(super) const fn is_running(&self) -> bool {
+        !matches!(self.phase, Phase::Idle | Phase::Exhausted { .. })
     }
 
-    /// Requests the eviction of one more segment, if there is one.
-    pub(super) fn evict_more(&mut self, stream: &Stream) {
-        let asked = stream.shared.room.lock().below;
-        let segments = stream.shared.segments.read();
-        let next = segments.values().zip(segments.values().skip(1)).find(|(_, next)| next.about.base > asked);
-        let next = next.map(|(segment, next)| (next.about.base, bytes_to_evict(stream, segment)));
-        drop(segments);
-        next.into_iter().for_each(|(base, bytes)| self.ask_for_room(stream, base, bytes));
+    /// Returns true if eviction cannot be expected to free space.
+    pub(super) fn is_exhausted(&self, stream: &Stream) -> bool {
+        matches!(self.phase, Phase::Exhausted { .. }) || !stream.shared.options.load().evicts
     }
 
-    /// Requests `wanted` bytes from the owner. Evicting the messages below `below` would free them, but the owner may
-    /// choose other messages. The request is repeated if the result was not enough.
-    fn ask_for_room(&mut self, stream: &Stream, below: u64, wanted: u64) {
-        let is_answered = stream.shared.has_evicted();
-        let mut asked = stream.shared.room.lock();
-        // An owner without anything to evict gets no second request for the same messages.
-        let is_rested = || {
-            stream.shared.has_freed.load(Ordering::Acquire)
-                && asked.asked_at.is_none_or(|at| stream.now >= at + ROOM_REST)
+    /// Returns true if [`step`](Self::step) can make progress.
+    pub(super) fn has_work(&self, stream: &Stream) -> bool {
+        match self.phase {
+            Phase::Idle | Phase::Exhausted { .. } => false,
+            Phase::Selecting(_) => true,
+            Phase::AwaitingHolders | Phase::AwaitingRemoval { .. } => match &*stream.shared.eviction.lock() {
+                Exchange::Holders(_) => true,
+                Exchange::Removed(commit) => commit.0 <= stream.shared.done.load(Ordering::Acquire),
+                Exchange::Quiet | Exchange::Request(_) => false,
+            },
+        }
+    }
+
+    /// Starts an eviction and returns true, unless one is running or the last one has just failed.
+    pub(super) fn start(&mut self, stream: &Stream) -> bool {
+        let is_due = match self.phase {
+            Phase::Idle => true,
+            Phase::Exhausted { until, active_number } => stream.now >= until || stream.active_number != active_number,
+            _ => false,
         };
-        if !stream.shared.options.load().evicts || (below <= asked.below && !(is_answered && is_rested())) {
-            return;
+        // A store that must keep its live messages still removes the expired ones.
+        let may_expire = || stream.usages.values().any(|usage| usage.stale_after_steady_ms < u64::MAX);
+        let starts = is_due && (stream.shared.options.load().evicts || may_expire());
+        if starts {
+            self.phase = Phase::AwaitingHolders;
+            request(stream, EvictionRequest::Holders);
         }
-        // The active segment is left out, because its file stays in any case.
-        let older = stream.ledger.segments().filter(|number| *number != stream.active_number);
-        let end = older.map(|number| stream.ledger.range(number).end).max().unwrap_or(0);
-        *asked = Arc::new(Room {
-            number: asked.number + 1,
-            below: below.max(asked.below),
-            wanted: wanted.max(1),
-            asked_at: Some(stream.now),
-            end: end.min(stream.next_sequence),
-        });
-        drop(asked);
-        self.set_making_room(stream, Some(stream.now + ROOM_TIMEOUT));
-        stream.shared.call();
+        starts
     }
 
-    /// Makes publishers wait for an eviction until the given time, or ends their wait.
-    pub(super) fn set_making_room(&mut self, stream: &Stream, until: Option<Instant>) {
-        self.making_room_until = until;
-        stream.shared.is_making_room.store(until.is_some(), Ordering::Release);
+    /// Performs one step of an eviction that [has work](Self::has_work). Returns true when the eviction has ended.
+    pub(super) fn step(&mut self, stream: &mut Stream) -> bool {
+        let answer = std::mem::take(&mut *stream.shared.eviction.lock());
+        match (std::mem::replace(&mut self.phase, Phase::Idle), answer) {
+            (Phase::Selecting(mut selection), _) => {
+                if !selection.step(stream, &mut self.spared) {
+                    self.phase = Phase::Selecting(selection);
+                    return false;
+                }
+                let (victims, recounts) = selection.finish();
+                self.phase = Phase::AwaitingRemoval { recounts, held: sealed_positions(stream) };
+                request(stream, EvictionRequest::Remove(victims));
+                false
+            }
+            (_, Exchange::Holders(terms)) => {
+                let selection = Selection::new(stream, &terms, self.meta_reader);
+                self.phase = Phase::Selecting(Box::new(selection));
+                false
+            }
+            (Phase::AwaitingRemoval { recounts, held }, _) => {
+                recounts.into_iter().for_each(|recount| recount.apply(stream));
+                if sealed_positions(stream) >= held {
+                    let active_number = stream.active_number;
+                    self.phase = Phase::Exhausted { until: stream.now + ROOM_REST, active_number };
+                }
+                true
+            }
+            _ => true,
+        }
     }
 }
 
-/// Returns the bytes of records to evict so that a segment can go. Of an oversized segment, that is the excess and
-/// one new segment more, because moved records do not fill their new segments to the last byte.
-fn bytes_to_evict(stream: &Stream, segment: &Segment) -> u64 {
-    let bytes = stream.ledger.live(segment.about.number).bytes;
-    if !stream.is_oversized(segment) {
-        return bytes;
-    }
-    let weight = Weight { row_bytes: bytes, file_bytes: stream.ledger.cost(segment.about.number) };
-    bytes.min(weight.row_bytes_of(stream.oversized_excess() + stream.rotate_at()))
+fn request(stream: &Stream, request: EvictionRequest) {
+    *stream.shared.eviction.lock() = Exchange::Request(request);
+    stream.shared.call();
+}
+
+fn sealed_positions(stream: &Stream) -> u64 {
+    let sealed = stream.ledger.segments().filter(|number| *number != stream.active_number);
+    sealed.map(|number| stream.ledger.held_in(number)).sum()
 }

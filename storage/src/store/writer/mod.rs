@@ -8,7 +8,9 @@ mod cleaning;
 mod eviction;
 mod repair;
 mod scrub;
+mod selection;
 pub(super) mod stream;
+mod walk;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -43,7 +45,8 @@ use crate::{
         segment::{Segment, SegmentError},
     },
     limits::{
-        CLEAN_STEPS, FORECAST_INTERVAL, IDLE_COMMIT, PIGGYBACK_INTERVAL, RETRY_PAUSE, SEGMENTS_RESERVED, WALK_BYTES,
+        CLEAN_STEPS, FORECAST_INTERVAL, GARBAGE_SHARE, IDLE_COMMIT, PIGGYBACK_INTERVAL, RETRY_PAUSE, ROOM_TIMEOUT,
+        SEGMENTS_RESERVED, WALK_BYTES,
     },
     recover::Recovered,
     stats::{Cause, Stats, forecast::Forecast, wear::WearMeter},
@@ -58,6 +61,8 @@ pub struct Writer {
     evictor: Evictor,
     repairer: Repairer,
     scrubber: Scrubber,
+    /// Time at which publishers stop waiting for space, unless the cleaner or the evictor makes progress.
+    waits_for_room_until: Option<Instant>,
     /// True from a commit until the next quiet time.
     is_busy: bool,
     /// Time at which the last commit began.
@@ -98,6 +103,7 @@ enum Work {
     Jobs(Vec<Job>),
     Idle,
     Clean,
+    Evict,
     Mirror,
     Reopen,
     Repair,
@@ -138,9 +144,10 @@ impl Writer {
         let mut writer = Self {
             stream,
             cleaner: Cleaner::default(),
-            evictor: Evictor::default(),
+            evictor: Evictor::new(meta_reader),
             repairer: Repairer::default(),
             scrubber: Scrubber::new(meta_reader, now),
+            waits_for_room_until: None,
             is_busy: false,
             committed_at: now,
             is_timing: false,
@@ -184,6 +191,7 @@ impl Writer {
             Work::Jobs(jobs) => jobs.into_iter().for_each(|Job(run)| run(&mut self.stream)),
             Work::Idle => self.use_quiet(),
             Work::Clean => self.clean(),
+            Work::Evict => self.evict(),
             Work::Mirror => self.stream.write_mirror(),
             Work::Reopen => self.reopen_broken(),
             Work::Repair => self.continue_repair(),
@@ -203,9 +211,6 @@ impl Writer {
     fn next_work(&mut self, waker: &Waker) -> Work {
         let shared = Arc::clone(&self.stream.shared);
         let now = self.stream.now;
-        if self.evictor.making_room_until().is_some_and(|until| now >= until) {
-            self.evictor.set_making_room(&self.stream, None);
-        }
         let mut pending = shared.pending.lock();
         // Registered first: a segment that breaks after the look below must wake the writer.
         pending.waker = Some(waker.clone());
@@ -223,10 +228,11 @@ impl Writer {
             (shared.is_any_broken().then(|| self.stream.reopen_at.unwrap_or(now)), Work::Reopen),
             (self.stream.journal.sync_at.filter(|_| is_well), Work::Sync),
             (self.stream.mirror.due_at.filter(|_| is_well && self.stream.may_write_mirror()), Work::Mirror),
+            (self.waits_for_room_until.filter(|_| self.stream.is_making_room()), Work::Tend),
             (self.forecast_at.filter(|_| is_well), Work::Tend),
             (is_well.then_some(self.scrubber.due_at()), Work::Scrub),
         ];
-        let mut until = self.evictor.making_room_until().into_iter().chain(self.wear_meter.deadline(now)).min();
+        let mut until = self.wear_meter.deadline(now);
         let mut wait_for = |at: Instant| until = Some(until.map_or(at, |until| until.min(at)));
         for (at, work) in timers.into_iter().filter(|_| !pending.is_closed) {
             match at {
@@ -245,6 +251,7 @@ impl Writer {
             }
             None if pending.is_closed => return Work::Stop,
             None if self.repairer.is_searching() => return Work::Repair,
+            None if self.evictor.has_work(&self.stream) => return Work::Evict,
             None if !is_well => {}
             None if self.cleaner.segment().is_some() => return Work::Clean,
             None if self.scrubber.is_summarizing() => return Work::Summarize,
@@ -307,7 +314,11 @@ impl Writer {
         for _ in 0..=2 * written_bytes / WALK_BYTES as u64 {
             self.scrubber.summarize(&mut self.stream, &self.cleaner);
         }
-        for _ in 0..CLEAN_STEPS {
+        // Freeing a byte at the disk limit can take several bytes of reading and moving.
+        for _ in 0..CLEAN_STEPS as u64 + GARBAGE_SHARE * written_bytes / WALK_BYTES as u64 {
+            if self.evictor.has_work(&self.stream) {
+                self.evict();
+            }
             let is_urgent =
                 self.cleaner.segment().is_some() && (self.stream.is_pressed() || self.stream.has_oversized());
             if is_urgent && self.stream.retry_at.is_none() {
@@ -416,6 +427,9 @@ impl Writer {
         let said = self.stream.checkpoint(&mut last);
         if said.is_ok() && self.stream.may_write_mirror() {
             self.stream.mirror.add(&last, Need::WithOthers, self.stream.now);
+            // A new snapshot has the end of each queue, so that the loss of the newest segment can be counted.
+            self.stream.state.note_bounds(&self.stream.ledger);
+            self.stream.mirror.renew(self.stream.now);
             self.stream.write_mirror();
         }
         if let Err(error) = said.and_then(|()| self.stream.active()?.confirm_last_commit()) {
@@ -439,23 +453,31 @@ impl Writer {
         self.stream.drop_dead();
         self.forget_obsolete_work();
         self.update_stats();
-        if !self.stream.is_pressed() || self.stream.shared.has_evicted() {
-            self.evictor.set_making_room(&self.stream, None);
+        if !self.evictor.is_running() {
+            let can_evict = !self.evictor.is_exhausted(&self.stream);
+            self.cleaner.choose(&mut self.stream, can_evict);
         }
-        // Eviction frees a whole segment without any writes. Cleaning is for space that eviction cannot free.
-        if self.stream.is_pressed() && self.evictor.making_room_until().is_none() {
-            self.evictor.evict_oldest(&self.stream);
+        // Messages are evicted only when compaction has nothing left to gain.
+        if self.stream.is_pressed() && self.cleaner.segment().is_none() && self.evictor.start(&self.stream) {
+            self.note_progress();
         }
-        self.cleaner.choose(&mut self.stream);
+        self.hold_publishers();
         self.scrubber.choose_summary(&self.stream, &self.cleaner);
-        // The oldest segments may hold messages that must stay. The next request is then for newer messages, but only
-        // after the owner has answered: a slow owner would otherwise evict more with every second.
-        if self.stream.is_pressed() && self.stream.shared.has_evicted() && self.cleaner.segment().is_none() {
-            self.evictor.evict_more(&self.stream);
-        }
         if self.stream.retry_at.is_none() {
             self.stream.look_at_health();
         }
+    }
+
+    /// Lets publishers wait instead of being refused, if the last segment is in use and space is about to be freed.
+    fn hold_publishers(&self) {
+        let is_freeing = self.evictor.is_running() || self.cleaner.segment().is_some();
+        let is_timely = self.waits_for_room_until.is_some_and(|until| self.stream.now < until);
+        let holds = is_freeing && is_timely && self.stream.free_slots() <= SEGMENTS_RESERVED;
+        self.stream.shared.is_making_room.store(holds, Ordering::Release);
+    }
+
+    fn note_progress(&mut self) {
+        self.waits_for_room_until = Some(self.stream.now + ROOM_TIMEOUT);
     }
 
     /// Updates the statistics of the disk space, and the forecast of the time until the high watermark.
@@ -481,8 +503,17 @@ impl Writer {
     }
 
     fn clean(&mut self) {
+        self.note_progress();
         let is_segment_done = self.cleaner.step(&mut self.stream);
         if is_segment_done {
+            self.tend();
+        }
+    }
+
+    fn evict(&mut self) {
+        self.note_progress();
+        let has_ended = self.evictor.step(&mut self.stream);
+        if has_ended {
             self.tend();
         }
     }
@@ -552,7 +583,7 @@ impl Writer {
             Err(error) => {
                 tracing::debug!(%error, "the disk does not take writes yet");
                 if matches!(error, SegmentError::Bound) {
-                    self.evictor.evict_oldest(&self.stream); // nothing else frees space
+                    self.evictor.start(&self.stream); // nothing else frees space
                 }
                 self.stream.fail(&error);
             }

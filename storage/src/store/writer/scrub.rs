@@ -3,21 +3,19 @@
 //! their copies. It also renews the summaries that have become much too long.
 
 use std::{
-    ops::ControlFlow,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use super::{cleaning::Cleaner, stream::Stream};
+use super::{cleaning::Cleaner, stream::Stream, walk::Walk};
 use crate::{
     disk,
     files::{
         run::MetaReader,
-        segment::{Part, Segment, SegmentError},
-        summary::{self, Summarizer},
+        segment::{Segment, SegmentError},
+        summary::{self, Encoded, Summarizer},
     },
-    limits::{SCRUB_PAUSE, SCRUB_REST_FACTOR, SCRUB_REST_MIN, SPARSE_SHARE, WALK_BYTES},
-    state::{StoreState, ledger::Ledger},
+    limits::{SCRUB_PAUSE, SCRUB_REST_FACTOR, SCRUB_REST_MIN, SPARSE_SHARE},
     stats::Cause,
 };
 
@@ -26,7 +24,7 @@ pub(super) struct Scrubber {
     scrub: Scrub,
     meta_reader: Option<MetaReader>,
     /// Walk through a segment that has no summary yet.
-    summarizing: Option<Walk>,
+    summarizing: Option<Pass>,
 }
 
 impl Scrubber {
@@ -55,16 +53,16 @@ impl Scrubber {
             is_new && may_summarize(stream, cleaner, segment) && !stream.is_emptier_than(number, SPARSE_SHARE)
         };
         let next =
-            stream.shared.segments.read().values().find(lacks_summary).map(|segment| self.begin_walk(stream, segment));
+            stream.shared.segments.read().values().find(lacks_summary).map(|segment| self.begin_pass(stream, segment));
         self.summarizing = next;
     }
 
     /// Performs one step of that walk, if there is one.
     pub(super) fn summarize(&mut self, stream: &mut Stream, cleaner: &Cleaner) {
-        let Some(walk) = self.summarizing.take() else { return };
-        let segment = stream.shared.segments.read().get(&walk.number).map(Arc::clone);
+        let Some(pass) = self.summarizing.take() else { return };
+        let segment = stream.shared.segments.read().get(&pass.walk.number).map(Arc::clone);
         if let Some(segment) = segment {
-            self.summarizing = walk_on(stream, cleaner, walk, &segment);
+            self.summarizing = pass.step(stream, cleaner, &segment);
         }
         self.choose_summary(stream, cleaner);
     }
@@ -77,11 +75,11 @@ impl Scrubber {
             return false;
         };
         let number = segment.about.number;
-        let walk = self.scrub.walk.take().filter(|walk| walk.number == number);
-        let walk = walk.unwrap_or_else(|| self.begin_walk(stream, &segment));
-        self.scrub.walk = walk_on(stream, cleaner, walk, &segment);
+        let pass = self.scrub.pass.take().filter(|pass| pass.walk.number == number);
+        let pass = pass.unwrap_or_else(|| self.begin_pass(stream, &segment));
+        self.scrub.pass = pass.step(stream, cleaner, &segment);
         drop(segment);
-        if self.scrub.walk.is_some() || stream.shared.broken.lock().contains(&number) {
+        if self.scrub.pass.is_some() || stream.shared.broken.lock().contains(&number) {
             self.scrub.number = number;
             self.scrub.pause(stream.now);
             false
@@ -91,19 +89,17 @@ impl Scrubber {
         }
     }
 
-    fn begin_walk(&self, stream: &Stream, segment: &Segment) -> Walk {
+    fn begin_pass(&self, stream: &Stream, segment: &Segment) -> Pass {
         let number = segment.about.number;
-        Walk::new(number, (number != stream.active_number).then(|| Summarizer::new(segment, self.meta_reader)))
+        let summarizer = || Summarizer::new(segment, stream.ledger.weight_of(number), self.meta_reader);
+        Pass { walk: Walk::new(number), summarizer: (number != stream.active_number).then(summarizer) }
     }
 }
 
 /// Progress through one segment.
 #[derive(Debug)]
-struct Walk {
-    number: u64,
-    prefetched_bytes: u64,
-    part: Part,
-    from: u64,
+struct Pass {
+    walk: Walk,
     /// `None` if the segment could get more rows when the walk began.
     summarizer: Option<Summarizer>,
 }
@@ -116,63 +112,42 @@ struct Scrub {
     took: Duration,
     /// Lowest segment that is left in this round.
     number: u64,
-    walk: Option<Walk>,
+    pass: Option<Pass>,
 }
 
-impl Walk {
-    const fn new(number: u64, summarizer: Option<Summarizer>) -> Self {
-        Self { number, prefetched_bytes: 0, part: Part::Kept, from: 0, summarizer }
-    }
-
-    /// Verifies the next rows. Returns true at the end of the segment. After an error, the walk has to begin anew.
-    fn step(&mut self, segment: &Segment, state: &StoreState, ledger: &Ledger) -> Result<bool, SegmentError> {
-        // The first opening reads the whole file at once, and commits must not wait for a slow card meanwhile.
-        let prefetch_end = segment.len().min(self.prefetched_bytes + WALK_BYTES as u64);
-        if segment.prefetch(self.prefetched_bytes..prefetch_end) {
-            self.prefetched_bytes = prefetch_end;
-            return Ok(false);
-        }
-        loop {
-            match (self.verify(segment, state, ledger)?, self.part) {
-                (Some(from), _) => {
-                    self.from = from;
-                    return Ok(false);
-                }
-                (None, Part::Kept) => {
-                    self.part = Part::Stream;
-                    self.from = 0;
-                }
-                (None, Part::Stream) => break,
+impl Pass {
+    /// Verifies the next rows. Returns the pass unless it has ended.
+    fn step(mut self, stream: &mut Stream, cleaner: &Cleaner, segment: &Segment) -> Option<Self> {
+        let number = self.walk.number;
+        let stepped = self.walk.step(segment, |record| {
+            if let Some(summarizer) = &mut self.summarizer {
+                summarizer.take(record, &stream.state, &stream.ledger);
             }
-        }
-        // A damaged page of the tree can hide sound rows without an error.
-        let lacks_records = self.summarizer.as_ref().is_some_and(|one| one.found < ledger.held_in(self.number));
-        if lacks_records && !segment.is_salvaged() { Err(SegmentError::damaged_row()) } else { Ok(true) }
-    }
-
-    /// Checks some rows of a table. Returns the key to continue with, or `None` at the end.
-    fn verify(&mut self, segment: &Segment, state: &StoreState, ledger: &Ledger) -> Result<Option<u64>, SegmentError> {
-        let mut bytes = 0;
-        let mut is_sound = true;
-        let scanned = segment.scan(self.part, self.from..u64::MAX, |sequence, row| {
-            if bytes >= WALK_BYTES {
-                return ControlFlow::Break(());
+        });
+        // A damaged page of the tree can hide intact rows without an error.
+        let lacks_records = |summarizer: &Summarizer| summarizer.found < stream.ledger.held_in(number);
+        let error = match stepped {
+            Ok(false) => return Some(self),
+            Ok(true) if self.summarizer.as_ref().is_some_and(lacks_records) && !segment.is_salvaged() => {
+                SegmentError::damaged_row()
             }
-            bytes += row.len();
-            match segment.seal.read(row, sequence) {
-                Some(row) => self.summarizer.iter_mut().for_each(|summarizer| summarizer.take(&row, state, ledger)),
-                None => is_sound = false,
+            Ok(true) => {
+                finish_summary(stream, cleaner, segment, self.summarizer?);
+                return None;
             }
-            ControlFlow::Continue(())
-        })?;
-        if is_sound { Ok(scanned.next) } else { Err(SegmentError::damaged_row()) }
+            Err(error) => error,
+        };
+        // The scrub makes the next attempt at a summary.
+        stream.summary_lens.entry(number).or_default();
+        stream.shared.report_error(number, &error);
+        None
     }
 }
 
 impl Scrub {
     /// Plans the first round.
     fn new(now: Instant) -> Self {
-        Self { due_at: now + SCRUB_REST_MIN, took: Duration::ZERO, number: 0, walk: None }
+        Self { due_at: now + SCRUB_REST_MIN, took: Duration::ZERO, number: 0, pass: None }
     }
 
     /// Plans the next round, because no segment is left.
@@ -188,25 +163,6 @@ impl Scrub {
     }
 }
 
-/// Performs one step of a walk. Returns the walk unless it has ended.
-fn walk_on(stream: &mut Stream, cleaner: &Cleaner, mut walk: Walk, segment: &Segment) -> Option<Walk> {
-    let number = walk.number;
-    match walk.step(segment, &stream.state, &stream.ledger) {
-        Ok(false) => return Some(walk),
-        Ok(true) => {
-            let summarizer = walk.summarizer?;
-            stream.ledger.recount(number, summarizer.live);
-            write_summary(stream, cleaner, segment, summarizer);
-        }
-        Err(error) => {
-            // The scrub makes the next attempt at a summary.
-            stream.summary_lens.entry(number).or_default();
-            stream.shared.report_error(number, &error);
-        }
-    }
-    None
-}
-
 /// Returns true if the records of a segment stay where they are, and the disk is well.
 fn may_summarize(stream: &Stream, cleaner: &Cleaner, segment: &Segment) -> bool {
     let number = segment.about.number;
@@ -215,22 +171,27 @@ fn may_summarize(stream: &Stream, cleaner: &Cleaner, segment: &Segment) -> bool 
     segment.sealed_bounds().is_some() && !is_leaving && is_disk_well
 }
 
-fn write_summary(stream: &mut Stream, cleaner: &Cleaner, segment: &Segment, summarizer: Summarizer) {
+/// Updates the statistics of a segment, and writes its summary if that is worthwhile.
+fn finish_summary(stream: &mut Stream, cleaner: &Cleaner, segment: &Segment, summarizer: Summarizer) {
     let number = segment.about.number;
+    stream.ledger.recount(number, summarizer.live);
+    let (usage, encoded) = summarizer.finish(segment, stream.ledger.weight_of(number));
+    stream.usages.insert(number, usage);
     if !may_summarize(stream, cleaner, segment) {
         return;
     }
     let old_len = *stream.summary_lens.entry(number).or_default();
-    let is_worth_writing = |bytes: &Vec<u8>| old_len == 0 || bytes.len() as u64 <= old_len / 2;
-    let Some(bytes) = summarizer.finish(segment, stream.ledger.weight_of(number)).filter(is_worth_writing) else {
-        return;
-    };
+    let is_worth_writing = |encoded: &Encoded| old_len == 0 || encoded.bytes.len() as u64 <= old_len / 2;
+    let Some(Encoded { bytes, directory }) = encoded.filter(is_worth_writing) else { return };
     stream.shared.stats.set_cause(Cause::Checkpoints);
-    // The summary leaves out the dead records, so they must stay dead after a power cut.
-    let written = stream.sync_releases().and_then(|()| summary::write(&stream.opener, number, &bytes));
-    stream.summary_lens.insert(number, written.as_ref().map_or(0, |()| bytes.len() as u64));
-    if let Err(error) = written {
-        tracing::debug!(number, %error, "a summary cannot be written");
-        disk::remove(&*stream.opener.disk, &summary::name_of(number));
+    // The summary omits the dead records, so they must stay dead after a power cut.
+    match stream.sync_releases().and_then(|()| summary::write(&stream.opener, number, &bytes)) {
+        Ok(()) => stream.add_summary(number, directory),
+        Err(error) => {
+            tracing::debug!(number, %error, "failed to write summary");
+            stream.remove_summary(number);
+            stream.summary_lens.insert(number, 0);
+            disk::remove(&*stream.opener.disk, &summary::name_of(number));
+        }
     }
 }

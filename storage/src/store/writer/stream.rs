@@ -18,18 +18,21 @@ use crate::{
         journal::{Journal, RowMap},
         manifest::Manifest,
         mirror::Mirror,
+        queue_index::Directory,
         reserve::Reserve,
         segment::{About, Opener, Rows, Segment, SegmentError, name_of, room_of},
         summary,
+        usage::Usage,
     },
     format::{
         block::Weight,
-        cost::row_cost,
+        cost::{row_cost, scaled},
+        message,
         record::{Kind, Numbered, Seal},
     },
     limits::{
-        ACTIVE_CACHE_BYTES, CHECKPOINT_BYTES, JOURNAL_COMMIT_BYTES_MAX, RESERVE_SHARE_BYTES, RETRY_PAUSE,
-        ROWS_PER_SNAPSHOT_MIN, SEGMENTS_RESERVED,
+        ACTIVE_CACHE_BYTES, CHECKPOINT_BYTES, GARBAGE_SHARE, JOURNAL_COMMIT_BYTES_MAX, RESERVE_SHARE_BYTES,
+        RETRY_PAUSE, ROWS_PER_SNAPSHOT_MIN, SEGMENTS_RESERVED, SPARSE_SHARE,
     },
     recover::Recovered,
     state::{StoreState, is_wanted, ledger::Ledger},
@@ -75,7 +78,9 @@ pub(crate) struct Stream {
     pub(super) reserve: Reserve,
     /// Lengths of the summaries, by segment; 0 after an attempt without a result.
     pub(super) summary_lens: BTreeMap<u64, u64>,
-    usual_segment_bytes: u64,
+    /// Statistics of the sealed segments that have been read or summarized.
+    pub(super) usages: BTreeMap<u64, Usage>,
+    pub(super) usual_segment_bytes: u64,
     /// Images that are being read.
     pub(crate) images: Vec<Arc<ImageHold<Segment>>>,
     /// Segments with damaged rows or a failed sync, and the number of damaged rows.
@@ -123,12 +128,13 @@ impl Stream {
         let unsealed = segments.range(..active_number).filter(|(_, segment)| segment.sealed_bounds().is_none());
         unsealed.for_each(|(number, _)| shared.report_broken(*number));
         *shared.segments.write() = segments;
+        *shared.indexes.lock() = recovered.indexes;
         let reserve = Reserve::open(&*opener.disk, now);
         let journal = Journal::open(&opener, tail, now);
         *shared.tail.lock() = Arc::clone(&journal.tail);
         let usual_segment_bytes = shared.options.load().usual_segment_bytes();
         let last_checkpoint = active.last().ok().flatten().map(|(sequence, _)| sequence);
-        Self {
+        let mut stream = Self {
             now,
             journal,
             shared,
@@ -143,7 +149,8 @@ impl Stream {
             manifest,
             mirror: Mirror::new(recovered.last_sequence, now),
             reserve,
-            summary_lens: recovered.summaries.iter().map(|(number, head)| (*number, head.len)).collect(),
+            summary_lens: BTreeMap::new(),
+            usages: BTreeMap::new(),
             usual_segment_bytes,
             images: Vec::new(),
             suspects,
@@ -161,7 +168,12 @@ impl Stream {
             retry_at: None,
             reopen_at: None,
             full_disk_errors: 0,
+        };
+        for (number, head) in recovered.summaries {
+            stream.usages.insert(number, head.usage);
+            stream.add_summary(number, head.directory);
         }
+        stream
     }
 }
 
@@ -298,7 +310,19 @@ impl Stream {
         let present = if tail.is_empty() { None } else { active.last()?.map(|(last, _)| last) };
         let needed = needed(&tail, &self.state, true).filter(|(sequence, _)| Some(*sequence) > present);
         let stream: Vec<_> = needed.chain(prepared.rows()).collect();
+        self.add_to_index(self.active_number, &stream);
         active.append(Rows { stream: &stream, kept: &[] })
+    }
+
+    /// Adds the records among ascending rows to the index of a segment. A failed write leaves needless entries.
+    pub(super) fn add_to_index(&self, number: u64, rows: &[Numbered<'_>]) {
+        let mut indexes = self.shared.indexes.lock();
+        let index = indexes.building(number);
+        let mut places = Vec::new();
+        for record in rows.chunk_by(|_, (_, row)| Kind::of(row) == Some(Kind::Chunk)) {
+            message::read_places(record.iter().map(|(_, row)| *row), &mut places);
+            index.add(record[0].0, record.iter().map(|(_, row)| row.len() as u64).sum(), &places);
+        }
     }
 
     /// Starts the next segment with a snapshot of the state and a checkpoint, in one atomic commit.
@@ -309,6 +333,7 @@ impl Stream {
         if self.free_slots() == 0 && !is_oversized && !self.is_doubtful {
             return Err(SegmentError::Bound);
         }
+        self.state.note_bounds(&self.ledger);
         let snapshot = self.state.snapshot();
         let newest = self.shared.segments.read().keys().next_back().copied().unwrap_or(0);
         let tail = Arc::clone(&self.journal.tail);
@@ -328,6 +353,7 @@ impl Stream {
         let made = self.opener.make(about, &snapshot, Rows { stream: &stream, kept: &[] }, ACTIVE_CACHE_BYTES);
         self.is_superseded |= matches!(made, Err(SegmentError::Unsure(_)));
         let (segment, weight) = made?;
+        self.add_to_index(number, &stream);
         let segment = Arc::new(segment);
         self.ledger.add_segment(number, base);
         self.shared.segments.write().insert(number, Arc::clone(&segment));
@@ -498,12 +524,13 @@ impl Stream {
         let segments = self.shared.segments.read();
         let closed = self.shared.broken.lock().iter().filter(|number| !segments.contains_key(number)).count();
         let counted = segments.values().filter(|segment| !(options.evicts && self.is_oversized(segment)));
-        let used: u64 = counted.map(|segment| self.charge(segment)).sum();
+        // Half of the reserved segment is enough for the summaries, unless they have long indexes.
+        let of_summaries = self.summary_lens.values().sum::<u64>().saturating_sub(self.opener.len_max / 2);
+        let used = counted.map(|segment| self.charge(segment)).sum::<u64>() + of_summaries;
         (options.slots() * self.opener.len_max).saturating_sub(used + closed as u64 * self.usual_segment_bytes)
     }
 
-    /// Returns the bytes of the budget that a segment takes. The active one may still grow. Summaries are short, and
-    /// fit into the reserved segment.
+    /// Returns the bytes of the budget that a segment takes. The active one may still grow.
     pub(super) fn charge(&self, segment: &Segment) -> u64 {
         let least =
             if segment.about.number == self.active_number { self.opener.len_max } else { self.usual_segment_bytes };
@@ -522,8 +549,25 @@ impl Stream {
 
     /// Returns true if the live records take at most the segment's size divided by `share`.
     pub(super) fn is_emptier_than(&self, number: u64, share: u64) -> bool {
-        let size = self.ledger.weight_of(number).file_bytes.clamp(self.usual_segment_bytes, self.opener.len_max);
-        self.ledger.cost(number) <= size / share
+        self.ledger.cost(number) <= self.size_of(number) / share
+    }
+
+    /// Returns true if a segment would be cleaned at any time, given the total length of its live records.
+    pub(super) fn is_sparse_with(&self, number: u64, live_bytes: u64) -> bool {
+        self.ledger.weight_of(number).file_bytes_of(live_bytes) <= self.size_of(number) / SPARSE_SHARE
+    }
+
+    fn size_of(&self, number: u64) -> u64 {
+        self.ledger.weight_of(number).file_bytes.clamp(self.usual_segment_bytes, self.opener.len_max)
+    }
+
+    /// Returns the share of a segment's file that dead rows take, in bytes of the budget; 0 if it is too small to be
+    /// worth compacting. Unused space does not count, because the new segment would have some too.
+    pub(super) fn garbage_in(&self, number: u64) -> u64 {
+        let file_bytes = self.ledger.weight_of(number).file_bytes;
+        let dead_bytes = file_bytes.saturating_sub(self.ledger.cost(number));
+        let garbage = scaled(dead_bytes, self.opener.len_max, room_of(self.opener.len_max));
+        if garbage >= self.size_of(number) / GARBAGE_SHARE { garbage } else { 0 }
     }
 
     /// Returns true at the high watermark of the budget: one segment is left for messages, or two if a few large
@@ -536,6 +580,13 @@ impl Stream {
     pub(super) fn missing_bytes(&self) -> u64 {
         let missing = (self.wanted_slots() * self.opener.len_max).saturating_sub(self.free_bytes());
         missing.max(u64::from(self.has_oversized() && self.oversized_excess() > 0))
+    }
+
+    /// Returns the bytes of the budget that an eviction must free. Of an oversized segment, that is the excess and one
+    /// more segment, because moved records do not fill their new segments to the last byte.
+    pub(super) fn bytes_to_evict(&self) -> u64 {
+        let excess = if self.has_oversized() { self.oversized_excess() } else { 0 };
+        if excess > 0 { excess + self.rotate_at() } else { self.missing_bytes().max(1) }
     }
 
     /// Returns the number of slots that are free just below the high watermark.
@@ -582,7 +633,7 @@ impl Stream {
         }
     }
 
-    /// Returns true while publishers wait for an eviction.
+    /// Returns true while publishers wait for an eviction or a compaction.
     pub(super) fn is_making_room(&self) -> bool {
         self.shared.is_making_room.load(Ordering::Acquire)
     }
@@ -620,12 +671,15 @@ impl Stream {
         }
         for number in numbers {
             assert_ne!(*number, self.active_number, "the active segment is never removed");
+            self.shared.removed_segments.fetch_add(1, Ordering::Release);
             let removed = self.shared.segments.write().remove(number);
             removed.into_iter().for_each(|segment| self.hand_to_images(&segment));
             self.shared.broken.lock().remove(number);
             self.shared.symptoms.lock().remove(number);
             self.suspects.remove(number);
             self.ledger.remove_segment(*number);
+            self.usages.remove(number);
+            self.shared.indexes.lock().in_memory.remove(number);
             self.remove_summary(*number);
             match self.opener.disk.remove(&name_of(*number)) {
                 Ok(()) => tracing::debug!(number, "a segment is gone"),
@@ -638,8 +692,17 @@ impl Stream {
         }
     }
 
+    /// Records that a segment has a summary, whose index the loader may use.
+    pub(super) fn add_summary(&mut self, number: u64, directory: Directory) {
+        self.summary_lens.insert(number, directory.end());
+        let mut indexes = self.shared.indexes.lock();
+        indexes.in_memory.remove(&number);
+        indexes.stored.insert(number, directory);
+    }
+
     /// Removes the summary of a segment, so that a start reads the segment itself.
     pub(super) fn remove_summary(&mut self, number: u64) {
+        self.shared.indexes.lock().stored.remove(&number);
         // Without a sync: a summary that is there again after a power cut is still true.
         if self.summary_lens.remove(&number).is_some_and(|len| len > 0)
             && let Err(error) = self.opener.disk.remove(&summary::name_of(number))

@@ -150,7 +150,7 @@ fn access(memory_bytes_max: usize) -> Access {
         files: AccessFiles { acl_file: Some(folder.file("acl")), ..AccessFiles::default() },
         ..AccessOptions::default()
     });
-    Access { rights: rights.unwrap(), memory_bytes_max }
+    Access { rights: rights.unwrap(), memory_bytes_max, store: None, max_messages: None }
 }
 
 /// Restarts all nodes with access rules, and with sockets that take as many unsent bytes as those of the real program.

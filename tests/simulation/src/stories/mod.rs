@@ -9,6 +9,7 @@ mod groups;
 mod hostile;
 mod logs;
 mod merges;
+mod mixed;
 mod outages;
 mod pages;
 mod placement;

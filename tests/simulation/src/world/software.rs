@@ -55,6 +55,10 @@ pub(crate) struct Configuration<'w> {
 pub(crate) struct Access {
     pub(crate) rights: Guard,
     pub(crate) memory_bytes_max: usize,
+    /// `None` for the smallest disk limit, with short segments.
+    pub(crate) store: Option<StoreOptions>,
+    /// High watermark of each session and of the outbox.
+    pub(crate) max_messages: Option<usize>,
 }
 
 /// Authenticator for which each user name counts as proven.
@@ -94,7 +98,8 @@ pub(crate) struct Parts {
 /// Starts the broker of a node, with the parts that the workloads use.
 pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts), StartError> {
     let Configuration { node, workloads, log_copies, disk, transport, dialer, access } = configuration;
-    let store = StoreOptions { rotation_bytes: ROTATION_BYTES, ..small() };
+    let store = access.as_ref().and_then(|access| access.store.clone());
+    let store = store.unwrap_or_else(|| StoreOptions { rotation_bytes: ROTATION_BYTES, ..small() });
     let mut options = Options {
         data: Some(DataOptions { directory: "simulated".into(), store }),
         ports: Ports { disk: Some(disk), transport: Some(transport) },
@@ -121,10 +126,12 @@ pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts),
     if workloads.contains(&Workload::Log) {
         options.logs.push((LOG.to_owned(), LogDefinition { bind, copies: log_copies, ..LogDefinition::default() }));
     }
+    let max_messages = access.as_ref().and_then(|access| access.max_messages);
+    options.queue.messages_max = max_messages.unwrap_or(options.queue.messages_max);
     let mut parts = Parts::default();
-    let prepare = |bridging: &Bridging| parts = Parts::start(bridging, workloads, dialer);
+    let prepare = |bridging: &Bridging| parts = Parts::start(bridging, workloads, dialer, max_messages);
     let broker = match access {
-        Some(Access { rights, memory_bytes_max }) => {
+        Some(Access { rights, memory_bytes_max, .. }) => {
             options.node.memory_bytes_max = memory_bytes_max;
             Broker::start_bridging(options, ByName, rights, prepare)
         }
@@ -143,10 +150,10 @@ fn without_listeners() -> Options {
 }
 
 impl Parts {
-    fn start(bridging: &Bridging, workloads: &Workloads, dialer: Dialer) -> Self {
+    fn start(bridging: &Bridging, workloads: &Workloads, dialer: Dialer, max_messages: Option<usize>) -> Self {
         let mut parts = Self::default();
         if workloads.contains(&Workload::Bridge) {
-            let uplink = json!({"address": "mqtt://remote", "client_id": "site", "out": [{"topic": NUMBERED}]});
+            let uplink = json!({"address": "mqtt://remote", "client_id": "site", "out": [{"topic": NUMBERED}], "max_messages": max_messages});
             let configured = vec![("uplink".to_owned(), serde_json::from_value(uplink).unwrap())];
             parts.bridges = Some(Bridges::start_with(bridging, configured, dialer, primer::internal::system::random()));
         }

@@ -10,10 +10,11 @@ use primer::{
     internal::{
         cluster::{Cluster, Peer},
         frontend::{CommandContext, name::DEAD},
+        storage::Eviction,
     },
     log::{LogInfo, ReplicaInfo},
 };
-use primer_core::{humanize::span, queue::name::OF_RULES};
+use primer_core::{humanize::span, quantity::size_text, queue::name::OF_RULES};
 use serde_json::Map;
 
 use super::overview::queue_row;
@@ -72,7 +73,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     );
     let used = hub.plane.budget.used();
     let limit = hub.plane.budget.limit();
-    // Backlogs are trimmed from about two thirds on.
+    // Backlogs in memory are trimmed from about two thirds on.
     if used > limit / 2 {
         let text = format!("{} of {} MiB of memory are used", used >> 20, limit >> 20);
         all.push(Finding::new(
@@ -84,7 +85,8 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     }
     all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(&peer)));
     all.extend(
-        of_disk(&hub.plane)
+        of_eviction(&hub.plane)
+            .or_else(|| of_disk(&hub.plane))
             .into_iter()
             .chain(of_certificates(&hub.plane, &hub.diagnostics))
             .chain(of_rules(&hub.plane).await.unwrap_or_default()),
@@ -185,6 +187,20 @@ fn of_log(log: &LogInfo) -> Vec<Finding> {
         .collect()
 }
 
+fn of_eviction(plane: &Plane) -> Option<Finding> {
+    let storage = plane.storage()?;
+    let Eviction { user, .. } = storage.last_eviction().filter(|last| plane.clock.now_ms() < last.at_ms + RECENT_MS)?;
+    let limit = size_text(storage.store().options().budget_bytes);
+    let user = if user.is_empty() { "anonymous publishers".to_owned() } else { format!("user {user}") };
+    let text = format!("the disk limit of {limit} was reached; evicted the oldest messages of {user}");
+    Some(Finding::new(
+        Fault,
+        "disk_limit",
+        text,
+        "consume the backlog, slow that publisher down, or raise --disk-limit",
+    ))
+}
+
 fn of_disk(plane: &Plane) -> Option<Finding> {
     let storage = plane.storage().filter(|storage| storage.admits().is_ok())?;
     let (severity, text) = match storage.admits_kept(&plane.budget) {
@@ -259,7 +275,16 @@ fn of_rings(hub: &Hub) -> Option<Finding> {
 }
 
 pub(super) fn of_queue(queue: &QueueRow) -> Option<Finding> {
-    Some(Finding { queue: Some(queue.name.clone()), ..trouble_of_queue(queue)? })
+    let trouble = trouble_of_queue(queue);
+    let trouble = if queue.is_trimming { trouble } else { of_blocked_key(queue).or(trouble) };
+    Some(Finding { queue: Some(queue.name.clone()), ..trouble? })
+}
+
+fn of_blocked_key(queue: &QueueRow) -> Option<Finding> {
+    let QueueRow { name, blocked_key, .. } = queue;
+    let text = format!("a failing message blocks the key {:?} in the queue {name}", blocked_key.as_ref()?);
+    let advice = "fix the consumer, or lower max_deliveries so that the message becomes a dead letter";
+    Some(Finding::new(Warning, "key_blocked", text, advice))
 }
 
 fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
@@ -289,7 +314,10 @@ fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
         ),
     };
     let (severity, kind, state) = match queue.full_in_ms {
-        _ if queue.is_trimming => (Fault, "queue_full", "has run full, and dropped its oldest messages".to_owned()),
+        _ if queue.is_trimming => {
+            let trim = queue.last_trim.as_deref().unwrap_or("dropped the oldest messages");
+            (Fault, "queue_full", format!("is full ({trim})"))
+        }
         Some(0) => (Fault, "queue_full", "is full".to_owned()),
         Some(left_ms @ ..FULL_SOON_MS) if messages > leased => (
             Warning,
@@ -340,9 +368,7 @@ fn of_losses(recent: &[Entry]) -> Vec<Finding> {
 fn remedy(reason: &str) -> &'static str {
     match reason {
         "slow_consumer" => "the client or its network is too slow: subscribe to less, or use QoS 1",
-        "queue_overflow" => {
-            "let the client fetch its messages, end its session, or raise sessions.max_queued_messages and --memory-limit"
-        }
+        "queue_overflow" => "let the client fetch its messages, delete its session, or raise that limit",
         "queue_full" => "add consumers, or raise the limit of the queue",
         MAY_NOT_WRITE | MAY_NOT_SUBSCRIBE => "`primer why CLIENT` names the topic and the rule",
         CONNECT_REFUSED => "`primer why CLIENT` names the user and the address",

@@ -261,6 +261,8 @@ pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seco
     let has_waited = now.messages > 0 && oldest_ms.is_none_or(|ms| ms >= UNATTENDED_MS);
     QueueRow {
         is_trimming,
+        last_trim: now.last_trim.clone().filter(|_| is_trimming),
+        blocked_key: now.blocked_key.clone(),
         unattended: unattended_group(now).filter(|_| has_waited).map(str::to_owned),
         is_behind: is_lasting && !now.is_paused && now.groups.iter().any(owes_most),
         is_from_leader: now.leader.zip(plane.node.cluster()).is_none_or(|(leader, cluster)| leader == cluster.node()),

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use primer::internal::{
     cluster::session::admission::DiskHealth,
     frontend::NodeStorage,
-    storage::{Change, CommitId, Draft, LatencyProbe, Location, QueueId, Store},
+    storage::{Bitmap, Change, CommitId, Draft, LatencyProbe, Location, QueueId, Store},
 };
 use primer_core::{
     backlog::{Left, Position},
@@ -103,17 +103,17 @@ impl Durable {
         };
         self.has_stored_gone |= !matches!(at, Location::Released(_));
         let Position(position) = position;
+        let single = Bitmap::run(position, 1);
         match (self.changes.last_mut(), at) {
             // A trim removes any number of stored messages at once.
             (Some(Change::AllGone { positions, floor: last_floor, .. }), Location::Nowhere)
-                if positions.end == position =>
+                if positions.is_near(&single) && positions.end() <= position =>
             {
-                positions.end += 1;
+                positions.add(&single);
                 *last_floor = floor.0.max(*last_floor);
             }
             (_, Location::Nowhere) => {
-                let positions = position..position + 1;
-                self.changes.push(Change::AllGone { queue: self.queue, positions, floor: floor.0 });
+                self.changes.push(Change::AllGone { queue: self.queue, positions: single, floor: floor.0 });
             }
             (_, at) => self.changes.push(Change::Gone { queue: self.queue, position, floor: floor.0, at }),
         }

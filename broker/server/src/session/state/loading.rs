@@ -1,9 +1,6 @@
 //! Loading of queued messages whose content is only in the store, and the loss of those that cannot be read.
 
-use primer::internal::{
-    frontend::Clock,
-    storage::{Loaded, LoadedMessage, Location, Positions, want},
-};
+use primer::internal::storage::{Loaded, LoadedMessage, Location, Positions, want};
 use primer_core::{
     backlog::{Left, Position, Stub},
     message::NEVER_MS,
@@ -70,11 +67,10 @@ pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
     let (Some(durable), Some(storage)) = (&mut state.durable, hub.plane.storage()) else { return };
     let session = durable.begin_load();
     let wants = wanted.iter().map(|wanted| want(durable.queue, wanted.stub())).collect();
-    let clock = hub.plane.clock.clone();
     let hub = hub.me();
     storage.store().load(wants, move |loaded| {
-        if let Some(session) = session.upgrade() {
-            take_loaded(hub.as_deref(), &clock, &session, &wanted, loaded);
+        if let Some((hub, session)) = hub.zip(session.upgrade()) {
+            take_loaded(&hub, &session, &wanted, loaded);
         }
     });
 }
@@ -96,7 +92,7 @@ fn next_stubs(plane: &Plane, state: &mut SessionState, messages_max: usize) -> V
 /// Gives up the waiting messages whose records the store has lost.
 pub(crate) fn lose_all(hub: &Hub, state: &mut SessionState, lost: &Positions) {
     let Some(lost) = state.durable.as_ref().and_then(|durable| lost.get(&durable.queue)) else { return };
-    for position in lost.iter().flat_map(|(first, last)| first..=last).map(Position) {
+    for position in lost.numbers().map(Position) {
         if let Some(Left::Stub(_)) = state.active.queue.peek(position) {
             state.lose(&hub.plane, &hub.replication, position);
             let was_there = state.active.queue.lose(position);
@@ -107,16 +103,16 @@ pub(crate) fn lose_all(hub: &Hub, state: &mut SessionState, lost: &Positions) {
 }
 
 /// Puts loaded messages into the queue and wakes the connection. Runs on the store's thread.
-fn take_loaded(hub: Option<&Hub>, clock: &Clock, session: &SharedSession, wanted: &[Wanted], loaded: Vec<Loaded>) {
+fn take_loaded(hub: &Hub, session: &SharedSession, wanted: &[Wanted], loaded: Vec<Loaded>) {
     // Messages that cannot be read now stay in the store and are requested again.
     let read = wanted.iter().zip(loaded).filter(|(_, loaded)| !loaded.is_unreadable).map(|(wanted, loaded)| {
-        (wanted, loaded.message.and_then(|message| read(hub, clock, session, wanted.stub(), &message)))
+        (wanted, loaded.message.and_then(|message| read(hub, session, wanted.stub(), &message)))
     });
     let read: Vec<(&Wanted, Option<Queued>)> = read.collect(); // locks the routing table: before the session
     let mut guard = session.lock();
     let state = &mut *guard;
     for (wanted, item) in read {
-        if let Some(hub) = hub.filter(|_| item.is_none()) {
+        if item.is_none() {
             state.lose(&hub.plane, &hub.replication, wanted.stub().position); // another node may have a sound copy
         }
         match (wanted, item) {
@@ -148,17 +144,11 @@ fn count_damaged(state: &mut SessionState, was_there: bool) {
     }
 }
 
-fn read(
-    hub: Option<&Hub>,
-    clock: &Clock,
-    session: &SharedSession,
-    stub: &Stub,
-    loaded: &LoadedMessage,
-) -> Option<Queued> {
+fn read(hub: &Hub, session: &SharedSession, stub: &Stub, loaded: &LoadedMessage) -> Option<Queued> {
     let note = &loaded.note[..];
     let mut item = Queued::of_note(schema::read_note(note)?);
-    let message = schema::loaded_message(clock, stub, loaded)?;
-    if let Some(hub) = hub.filter(|_| schema::has_many_ids(note)) {
+    let message = schema::loaded_message(hub.plane.storage()?, stub, loaded)?;
+    if schema::has_many_ids(note) {
         item.ids = Ids::from_slice(&ids_of(&hub.plane, session, message.topic()));
     }
     item.cost = crate::session::delivery::cost(message.len(), &item.ids);

@@ -25,7 +25,7 @@ use primer_mqtt::{
 
 use super::durable::Durable;
 use crate::{
-    limits::{MESSAGE_ID_BYTES, REPLICA_BYTES, SWEEP_PAUSE_MS},
+    limits::{REPLICA_BYTES, SWEEP_PAUSE_MS},
     schema::{self, ReplicaNote},
     session::{delivery::Queued, hub::Plane, replication_state::Replication},
     settings::Settings,
@@ -259,7 +259,7 @@ impl ReplicaState {
 
     /// Returns the bytes charged to the session.
     pub(crate) fn memory(&self) -> usize {
-        REPLICA_BYTES + self.messages.entry_count() * MESSAGE_ID_BYTES
+        REPLICA_BYTES + self.messages.memory()
     }
 }
 

@@ -1,7 +1,10 @@
 //! Tests of long backlogs, whose stored messages share entries.
 
 use super::*;
-use crate::limits::{READY_HOT_MAX, UNMIXED_ENTRIES_MAX};
+use crate::{
+    limits::{EXACT_RETRIES_MAX, READY_HOT_BYTES, READY_HOT_MAX},
+    message::NEVER_MS,
+};
 
 const BACKLOG: u64 = 40_000;
 
@@ -41,7 +44,7 @@ fn work_off(
         for stub in queue.take_to_load() {
             let letter = letter(stub.position.0);
             let distance = letter.stub().unwrap().0.checked_sub(stub.reference);
-            assert!(distance.is_some_and(|distance| distance <= stub.tolerance.references.into()), "{stub:?}");
+            assert!(distance.is_some_and(|distance| distance <= stub.slack.into()), "{stub:?}");
             queue.fill(stub.position, letter);
         }
         queue.dispatch(now_ms);
@@ -71,15 +74,61 @@ fn each_group_gets_a_folded_backlog_in_order_while_the_memory_stays_small() {
 
 /// Regression: a leader whose disk lagged behind the copies was short of memory, and trimmed nearly all of its backlog.
 #[test]
-fn a_folded_backlog_is_compact_also_behind_many_unwritten_messages() {
+fn unwritten_messages_do_not_count_as_index_memory() {
     let mut queue = backlog(TERMS, reading);
     let index_memory = queue.index_memory();
     for id in BACKLOG..BACKLOG + 10_000 {
         push(&mut queue, letter(id));
     }
-    assert_eq!((queue.index_memory(), queue.is_compact(8 << 20)), (index_memory, true));
-    let sparse = backlog(TERMS, |id| Letter { expires_at_ms: id % 2 * 1_000_000, ..reading(id) });
-    assert!(!sparse.is_compact(8 << 20));
+    assert_eq!(queue.index_memory(), index_memory);
+}
+
+/// Regression: alternating deadlines or priorities needed an entry for each message.
+#[test]
+fn mixed_backlog_folds_and_is_delivered_by_priority() {
+    let mixed = |id| Letter { expires_at_ms: [NEVER_MS, 5, 1 << 40][id as usize % 3], ..reading(id) };
+    let mut queue = Queue::new(TERMS);
+    for id in 0..BACKLOG {
+        drop(queue.push(0, (id % 4) as u8, None, None, mixed(id)));
+        queue.chill_above(1 << 20);
+    }
+    queue.page_out();
+    check(&queue);
+    assert!(queue.index_memory() < 3 * BACKLOG as usize, "{} bytes", queue.index_memory());
+    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
+    let by_priority = (0..4).rev().flat_map(|priority| (priority..BACKLOG).step_by(4));
+    assert!(work_off(&mut queue, group, 10, mixed).0.into_iter().eq(by_priority.filter(|id| id % 3 != 1)));
+}
+
+/// Regression: each retry that came due held up all loaded messages until it had been read.
+#[test]
+fn due_retry_in_store_does_not_block_loaded_messages() {
+    let mut queue = backlog(TERMS, reading);
+    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
+    let consumer = queue.attach(group, credit(300)).unwrap();
+    let failing = dispatch(&mut queue, 0);
+    queue.set_credit(group, consumer, credit(1));
+    failing.iter().for_each(|delivery| delivery.settle(&mut queue, 0, Verdict::Nack { delay_ms: Some(5) }).unwrap());
+    queue.tracker.messages.chill_to(0, &queue.tracker.groups);
+    queue.fill(Position(300), reading(300));
+    assert_eq!(ids(&tick(&mut queue, 5)), [300]);
+    assert!(
+        queue.take_to_load().iter().map(|stub| stub.position.0).eq(0..LOAD_WINDOW as u64),
+        "one read for many retries"
+    );
+}
+
+/// Regression: 10,000 messages of one busy key kept all other keys waiting.
+#[test]
+fn busy_key_does_not_block_other_keys() {
+    let with_key = |id| Letter { key: Some(if id < BACKLOG - 100 { 0 } else { id }), ..reading(id) };
+    let mut queue = backlog(TERMS, with_key);
+    let (group, _) =
+        queue.add_group("workers", GroupOptions { order: Order::ByKey, ..GroupOptions::default() }, false).unwrap();
+    let (ids, entries_max) = work_off(&mut queue, group, 0, with_key);
+    let first_of_others = ids.iter().position(|id| *id >= BACKLOG - 100);
+    assert!(first_of_others.is_some_and(|index| index < 1_000), "{first_of_others:?}");
+    assert!(ids.len() as u64 == BACKLOG && entries_max < 5 * READY_HOT_MAX, "{entries_max} entries");
 }
 
 #[test]
@@ -113,25 +162,78 @@ fn no_message_of_a_span_is_delivered_after_its_own_deadline_or_dropped_before_it
     assert_eq!(queue.counts().expired, 12_346);
 }
 
+/// Regression: messages of users who took turns counted in nobody's share, so a flood displaced the other users.
 #[test]
-fn the_messages_of_many_users_fold_and_a_flood_stays_in_the_share_of_its_user() {
-    let of_many = |id| Letter { tenant: TenantId::named(id % 9), ..reading(id) };
-    let mut queue = backlog(TERMS, of_many);
-    assert!(queue.tracker.messages.lists[0].entries.len() < UNMIXED_ENTRIES_MAX * 3 / 2);
-    for id in BACKLOG..6 * BACKLOG {
-        push(&mut queue, Letter { tenant: TenantId::named("flood"), ..reading(id) });
+fn trim_spares_small_users_among_large_messages() {
+    let mixed = |id: u64| match id % 20 {
+        0 => Letter { user: Some("camera".into()), cost: 50_000, ..reading(id) },
+        sensor => Letter { user: Some(format!("sensor{}", sensor % 4).into()), ..reading(id) },
+    };
+    let mut queue = backlog(Terms { bytes_max: 50 << 20, overflow: Overflow::DropOldest, ..TERMS }, mixed);
+    assert!(queue.memory() < READY_HOT_BYTES + 4 * BACKLOG as usize, "{} bytes", queue.memory());
+    assert_eq!(queue.last_trim().and_then(|cause| cause.user.as_deref()), Some("camera"));
+    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
+    let (pictures, readings): (Vec<u64>, Vec<u64>) =
+        work_off(&mut queue, group, 0, mixed).0.into_iter().partition(|id| id % 20 == 0);
+    assert_eq!(readings.len() as u64, BACKLOG / 20 * 19);
+    assert!((700..830).contains(&pictures.len()), "{} pictures", pictures.len());
+    assert!(pictures.iter().copied().eq((pictures[0]..BACKLOG).step_by(20)), "the newest pictures are left");
+}
+
+/// Lets a consumer fail all that it gets at one time, but at most `count_max`. Returns the messages.
+fn fail_all(queue: &mut Queue<Letter>, now_ms: u64, count_max: usize) -> Vec<u64> {
+    let mut ids = Vec::new();
+    queue.on_time(now_ms);
+    while ids.len() < count_max {
+        queue.dispatch(now_ms);
+        queue.take_to_load().into_iter().for_each(|stub| queue.fill(stub.position, reading(stub.position.0)));
+        queue.dispatch(now_ms);
+        let given = given(queue.take_events());
+        if given.is_empty() {
+            break;
+        }
+        given.iter().for_each(|delivery| delivery.settle(queue, now_ms, Verdict::Nack { delay_ms: None }).unwrap());
+        ids.extend(given.iter().map(|delivery| delivery.id));
         queue.chill_above(1 << 20);
     }
-    assert!(queue.is_filled_by_another(TenantId::named(1_u64)));
-    assert_eq!(queue.purge(), 6 * BACKLOG as usize);
+    ids
+}
+
+/// Regression: each retry took 250 bytes, so a worker that failed a whole backlog filled the memory.
+#[test]
+fn retries_of_whole_backlog_share_entries() {
+    let mut queue = backlog(Terms { retry_delay_ms: Some(160_000), ..TERMS }, reading);
+    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
+    queue.attach(group, credit(10)).unwrap();
+    (0..BACKLOG / 10).for_each(|now_ms| drop(fail_all(&mut queue, now_ms, 10)));
+    check(&queue);
+    assert_eq!(queue.group_stats(group).waiting as u64, BACKLOG);
+    assert!(queue.tracker.messages.lists[0].entries.len() < 5 * READY_HOT_MAX);
+    assert!(queue.tracker.groups.get(0).unwrap().retries.as_ref().unwrap().batch_count() < EXACT_RETRIES_MAX);
+    assert_eq!(fail_all(&mut queue, 159_999, usize::MAX), [], "no retry is early");
+    let mut retried = fail_all(&mut queue, 170_000 + BACKLOG / 10, usize::MAX);
+    retried.sort_unstable();
+    assert!(retried.into_iter().eq(0..BACKLOG));
+    check(&queue);
+}
+
+/// Regression: retries went first, so a consumer never got past as many failing messages as it handles in one delay.
+#[test]
+fn retries_take_turns_with_first_deliveries() {
+    let mut queue = backlog(Terms { retry_delay_ms: Some(5), ..TERMS }, reading);
+    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
+    queue.attach(group, credit(10)).unwrap();
+    let newest = (0..400).flat_map(|now_ms| fail_all(&mut queue, now_ms, 10)).max();
+    assert!(newest > Some(1_500), "{newest:?} of 4,000 deliveries were first ones");
+    check(&queue);
 }
 
 #[test]
 fn another_node_settles_the_middle_of_a_backlog() {
     let mut queue = backlog(TERMS, reading);
     let [one, other] = ["one", "other"].map(|name| queue.add_group(name, GroupOptions::default(), false).unwrap().0);
-    queue.settle(Some(one), 5_000..30_000);
-    queue.settle(Some(other), 20_000..35_000);
+    queue.settle(Some(one), &(5_000..30_000).into());
+    queue.settle(Some(other), &(20_000..35_000).into());
     check(&queue);
     assert_eq!(queue.len(), 30_000);
     assert!(work_off(&mut queue, one, 0, reading).0.into_iter().eq((0..5_000).chain(30_000..BACKLOG)));

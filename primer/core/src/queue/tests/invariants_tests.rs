@@ -9,7 +9,7 @@ use crate::queue::{group::ConsumerGroup, priority_list::GAPS_MAX};
 pub(super) fn check(queue: &Queue<Letter>) {
     check_sums(queue);
     for list in &queue.tracker.messages.lists {
-        assert!(list.entries.iter().is_sorted_by_key(|entry| entry.position), "positions do not ascend");
+        assert!(list.entries.iter().is_sorted_by(|a, b| a.positions.last() < b.position()), "entries overlap");
         let gaps = list.entries.iter().filter(|entry| entry.is_gone()).count();
         assert_eq!(list.gaps, gaps);
         let hot = list.entries.iter().filter(|entry| matches!(entry.place, Slot::Hot(_))).count();
@@ -31,7 +31,7 @@ fn check_sums(queue: &Queue<Letter>) {
     let mut hot = 0;
     let mut hot_bytes = 0;
     for entry in queue.tracker.messages.lists.iter().flat_map(|list| &list.entries).filter(|entry| !entry.is_gone()) {
-        len += usize::from(entry.count);
+        len += entry.count();
         bytes += u64::from(entry.cost);
         if let Slot::Hot(_) = entry.place {
             hot += 1;
@@ -40,7 +40,7 @@ fn check_sums(queue: &Queue<Letter>) {
         assert_eq!(entry.wanted & !all, 0, "a group wants it that is not there");
         assert!(all == 0 || entry.wanted != 0, "no group wants it");
         let is_seen = queue.tracker.messages.soonest_expiry_ms <= entry.expires_at_ms;
-        assert!(is_seen || queue.tracker.is_leased(entry.position), "nobody will see that it has expired");
+        assert!(is_seen || queue.tracker.is_leased(entry.position()), "nobody will see that it has expired");
     }
     let counted =
         (queue.tracker.messages.len, queue.bytes(), queue.tracker.messages.hot, queue.tracker.messages.hot_bytes);
@@ -65,21 +65,31 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
     for position in group.delays.positions() {
         places.entry(position).or_default().push("waiting");
     }
+    let retries = group.retries.iter().flat_map(|retries| {
+        assert_eq!(retries.waiting().count(), retries.waiting_len());
+        retries.waiting().chain(retries.due().filter(|position| queue.tracker.messages.wants(slot, *position)))
+    });
+    for position in retries.chain(group.unloaded.keys().copied()) {
+        places.entry(position).or_default().push("retry");
+    }
     let keys = group.keys.iter().flat_map(|keys| keys.busy.values());
-    for (position, _) in keys.flat_map(|key| &key.waiting) {
-        places.entry(*position).or_default().push("aside");
+    for position in keys.flat_map(keys::Key::waiting) {
+        places.entry(position).or_default().push("aside");
     }
     let mut pending = 0;
     for (list, cursor) in queue.tracker.messages.lists.iter().zip(&group.cursors) {
         for entry in list.entries.iter().filter(|entry| entry.wanted & (1 << slot) != 0) {
-            for position in entry.positions() {
+            for position in entry.positions.iter() {
                 pending += 1;
                 let mut at = places.remove(&position).unwrap_or_default();
                 if position >= *cursor {
                     at.push("fresh");
                 }
                 assert_eq!(at.len(), 1, "{position} stands in {at:?}");
-                assert!(entry.count == 1 || at == ["fresh"] || at == ["aside"], "{position} is in a span, and {at:?}");
+                assert!(
+                    entry.is_single() || matches!(at[0], "fresh" | "aside" | "retry"),
+                    "{position} is in a span, and {at:?}"
+                );
             }
         }
     }
@@ -113,7 +123,7 @@ fn check_consumers(group: &ConsumerGroup) {
 /// Checks that each busy key has either one turn, at a consumer that can own the key, or one message in flight.
 fn check_keys(group: &ConsumerGroup) {
     let Some(keys) = &group.keys else { return };
-    let aside: usize = keys.busy.values().map(|key| key.waiting.len()).sum();
+    let aside: usize = keys.busy.values().map(|key| key.waiting().count()).sum();
     assert_eq!(keys.aside, aside);
     let mut turns: BTreeMap<u64, usize> = BTreeMap::new();
     for (consumer, parked) in &keys.parked {

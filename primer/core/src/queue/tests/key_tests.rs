@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::limits::ASIDE_MAX;
+use crate::limits::{ASIDE_BYTES, BUSY_KEY_BYTES};
 
 fn by_key() -> (Queue<Letter>, GroupId) {
     grouped(TERMS, BY_KEY)
@@ -219,21 +219,24 @@ fn at_most_once_keeps_keys_in_order_too() {
 
 /// Regression test: ten thousand purged messages behind one slow key prevented the delivery of all other keys.
 #[test]
-fn what_is_set_aside_is_bounded_and_what_was_taken_out_does_not_count() {
+fn messages_set_aside_are_bounded_and_removed_ones_do_not_count() {
+    const ASIDE_MAX: usize = 1_000;
     let (mut queue, group) = by_key();
+    queue.limit_keys(BUSY_KEY_BYTES + ASIDE_MAX * ASIDE_BYTES);
     queue.attach(group, credit(5)).unwrap();
     for id in 0..=ASIDE_MAX as u64 + 5 {
         push(&mut queue, keyed(id, 1));
     }
-    push(&mut queue, keyed(1 << 20, 2));
+    push(&mut queue, keyed(1 << 30, 2));
     let slow = dispatch(&mut queue, 0);
     assert_eq!(ids(&slow), [0], "it looked further");
-    assert_eq!(queue.tracker.groups.get(0).unwrap().keys.as_ref().unwrap().aside, ASIDE_MAX);
+    assert_eq!(queue.waiting_for_key(group, 1), ASIDE_MAX);
+    assert!(queue.is_blocked_by_keys(group));
     queue.purge();
-    push(&mut queue, keyed(1 << 21, 3));
-    assert_eq!(ids(&dispatch(&mut queue, 0)), [1 << 21]);
+    push(&mut queue, keyed(1 << 31, 3));
+    assert_eq!(ids(&dispatch(&mut queue, 0)), [1 << 31]);
     slow[0].ack(&mut queue);
-    assert_eq!(drain(&mut queue, 10), [1 << 21]);
+    assert_eq!(drain(&mut queue, 10), [1 << 31]);
 }
 
 /// Regression: the messages that were set aside overtook those that came back.

@@ -45,6 +45,7 @@ fn an_idle_queue_is_small() {
     assert!(
         group.returned.is_empty()
             && group.delays.is_empty()
+            && group.retries.is_none()
             && queue.tracker.messages.due.is_empty()
             && queue.dedupe.is_none()
     );

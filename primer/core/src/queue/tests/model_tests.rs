@@ -103,6 +103,8 @@ struct Model {
     ids: Vec<(u8, u64, Position)>,
     /// Message that an at-most-once group has finished, before its delivery.
     once: Option<(u64, Position)>,
+    /// Retries whose delay has ended, and that wait for the store, with their groups. Other messages may overtake them.
+    loading_retries: Vec<(u64, Position)>,
 }
 
 impl Model {
@@ -363,6 +365,7 @@ impl Model {
             let is_ready =
                 matches!(state, State::Ready(attempts) if attempts.is_redelivery() || mail.due_ms <= self.now_ms);
             match options.order {
+                Order::Any if self.loading_retries.contains(&(serial, mail.position)) => {}
                 Order::Any => assert!(!is_ready || !is_alive, "{mail:?} was to come before"),
                 Order::ByKey => {
                     let is_of_key = key.is_some() && mail.letter.key == key && mail.rank().0 == rank.0;

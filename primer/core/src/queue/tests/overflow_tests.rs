@@ -125,7 +125,7 @@ fn a_queue_that_ends_says_what_was_in_it() {
 }
 
 fn of_user(name: &str, id: u64) -> Letter {
-    Letter { tenant: TenantId::named(name), ..letter(id) }
+    Letter { user: Some(name.into()), ..letter(id) }
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn pages_show_everything_once_in_both_directions_over_several_priorities() {
                 queue.remove_one(Position(position));
             }
         }
-        let all: Vec<u64> = queue.all_positions().into_iter().flatten().collect();
+        let all: Vec<u64> = queue.all_positions().numbers().collect();
         let mut seen = Vec::new();
         let mut from = 0;
         while let [.., last] = page(&queue, from, false)[..] {

@@ -204,9 +204,9 @@ fn the_store_makes_room_and_what_is_leased_stays() {
         push(&mut queue, if id == 2 { letter(id) } else { written(id) });
     }
     let given = dispatch(&mut queue, 0);
-    queue.evict_below(4);
+    queue.evict(&(3..4).into(), &(0..2).into());
     check(&queue);
-    assert_eq!(fates(&mut queue), [(1, EndReason::Evicted), (3, EndReason::Evicted)]);
+    assert_eq!(fates(&mut queue), [(3, EndReason::Expired), (1, EndReason::Evicted)]);
     given[0].ack(&mut queue);
     assert_eq!(drain(&mut queue, 0), [2, 4, 5]);
 }
@@ -218,6 +218,6 @@ fn a_queue_that_rejects_makes_no_room_for_others() {
     for id in 0..3 {
         push(&mut queue, written(id));
     }
-    queue.evict_below(9);
+    queue.evict(&RangeSet::new(), &(0..9).into());
     assert_eq!((queue.len(), fates(&mut queue)), (3, Vec::new()));
 }

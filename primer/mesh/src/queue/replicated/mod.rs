@@ -19,7 +19,6 @@ pub mod stats;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    ops::Range,
     sync::Arc,
 };
 
@@ -27,10 +26,11 @@ use primer_core::{
     commit::Refused,
     queue::{
         ConsumerId, Content, Credit, EndReason, Event, GroupId, GroupOptions, GroupStats, LeaseId, Left, Mode,
-        Occupancy, Overflow, Position, Queue, Receipt, Role, Stub, Verdict, is_among,
+        Occupancy, Overflow, Position, Queue, Receipt, Role, Stub, Verdict,
     },
     time::ClusterTime,
 };
+use primer_sets::{Bitmap, RangeSet, RunMap};
 
 use self::group_change::GroupChange;
 pub use self::{
@@ -52,7 +52,6 @@ use crate::{
         SUMMARY_BYTES_PER_MS, SUMMARY_PAUSE_MS, TOKEN_HOLDER_WARNING_MS,
     },
     membership::Membership,
-    run_map::RunMap,
     session::MessageId,
 };
 
@@ -67,10 +66,10 @@ pub trait Replicable: Content {
 /// Replica as found in the store.
 #[derive(Debug, Default)]
 pub struct FoundReplica {
-    /// IDs of the stored messages, by position.
+    /// IDs of the stored messages by position, including the finished ones.
     pub message_ids: RunMap<u64, MessageId>,
-    /// Messages finished by all groups just before the end of the last process.
-    pub finished: Vec<MessageId>,
+    /// Positions of the messages that all groups finished just before the end of the last process.
+    pub finished: RangeSet,
     /// Last [`SummaryEntry::value`].
     pub entry: Box<[u8]>,
 }
@@ -321,24 +320,21 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 
     fn number_messages(&mut self, queue: &mut Queue<C>, found: &FoundReplica) {
-        for Range { start: mut position, end } in queue.all_positions() {
-            while position < end {
-                let undotted = MessageId { writer: self.first_writer, number: position + 1 };
-                let (first, len) = match found.message_ids.runs(position..=end - 1).next() {
-                    Some((at, run)) if at == position => (run.first_value, run.len),
-                    Some((at, _)) => (undotted, at - position),
-                    None => (undotted, end - position),
-                };
-                let restored = self.replica.restore(position, first, len);
-                if restored == 0 {
-                    queue.settle(None, position..position + 1); // a failed commit has left a record behind
-                }
-                position += restored.max(1);
-            }
+        let held = queue.all_positions();
+        let numbered: RangeSet = found.message_ids.lanes().map(|(_, lane)| lane.keys().clone()).collect();
+        let mut unnumbered = held.clone();
+        numbered.iter().for_each(|(first, last)| unnumbered.remove(first, last));
+        let mut older = RunMap::default();
+        for (first, last) in unnumbered.iter() {
+            older.insert_run(first, MessageId { writer: self.first_writer, number: first + 1 }, last - first + 1);
         }
-        for message_id in &found.finished {
-            if !self.replica.has_seen(*message_id) {
-                self.replica.finish(*message_id, None);
+        for (_, lane) in older.lanes().chain(found.message_ids.lanes()) {
+            let Some(lane) = lane.with_keys(&held.intersection(lane.keys())) else { continue };
+            queue.settle(None, &self.replica.restore(&lane)); // a failed commit has left these records behind
+        }
+        for message_id in found.finished.numbers().filter_map(|position| found.message_ids.get(position)) {
+            if !self.replica.has_seen(message_id) {
+                self.replica.finish(message_id, None);
             }
         }
     }
@@ -465,9 +461,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         read_options: fn(&[u8]) -> GroupOptions,
     ) -> Vec<GroupChange> {
         let mut made = Vec::new();
-        for positions in &changes.gone {
-            queue.settle(None, positions.clone());
-        }
+        changes.gone.bitmaps().for_each(|positions| queue.settle(None, &positions));
         self.add_missing_groups(queue, read_options, &mut made);
         for name in &changes.removed {
             let Some(group) = queue.group_named(name) else { continue };
@@ -483,9 +477,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
         for (name, finished) in &changes.finished {
             let Some(group) = queue.group_named(name) else { continue };
-            for positions in finished {
-                queue.settle(Some(group), positions.clone());
-            }
+            finished.bitmaps().for_each(|positions| queue.settle(Some(group), &positions));
         }
         let is_paused = self.replica.summary().is_paused();
         if is_paused != queue.is_paused() {
@@ -591,9 +583,11 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 
     /// Like [`on_gone`](Self::on_gone), for stored messages.
-    fn on_all_gone(&mut self, now_ms: u64, queue: &Queue<C>, positions: &Range<u64>, fate: EndReason) {
-        self.withheld.retain(|position| !positions.contains(position));
-        let duplicates: Vec<_> = self.duplicates.extract_if(positions.clone(), |_, _| true).collect();
+    fn on_all_gone(&mut self, now_ms: u64, queue: &Queue<C>, positions: &Bitmap, fate: EndReason) {
+        self.withheld.retain(|position| !positions.contains(*position));
+        let bounds = positions.first()..positions.end();
+        let duplicates: Vec<_> =
+            self.duplicates.extract_if(bounds, |position, _| positions.contains(*position)).collect();
         let mut message_ids = self.replica.remove_all(positions);
         match self.extent_of(queue, fate) {
             Extent::Everywhere => {
@@ -738,13 +732,21 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     ) {
         let Some(stream) = self.peers.get_mut(&to).map(|peer| &mut peer.copies) else { return };
         stream.is_loading = false;
+        // Only the record shows that a stored message has expired. The peer would get it with a TTL of 0, and deliver it.
+        let mut expired = RangeSet::new();
         for (position, result) in loaded {
             match result {
-                Loaded::Message(message) => drop(stream.page.get_or_insert_default().insert(position.0, message)),
+                Loaded::Message(message) => {
+                    if now_ms > message.expires_at_ms() {
+                        expired.insert(position.0, position.0);
+                    }
+                    stream.page.get_or_insert_default().insert(position.0, message);
+                }
                 Loaded::Unreadable => stream.load_at_ms = now_ms + REFUSAL_MS,
                 Loaded::Damaged => queue.lose(position),
             }
         }
+        queue.evict(&expired, &RangeSet::new());
     }
 
     /// Carries out the update of a part; `None` if the part has none.
@@ -789,10 +791,10 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let surplus = self.replica.take_surplus(now_ms, self.has_leases(queue));
         if !surplus.is_empty() {
             // The duplicates of these messages must not end with them.
-            self.duplicates.retain(|original, _| !is_among(&surplus, *original));
+            self.duplicates.retain(|original, _| !surplus.contains(*original));
             queue.give_away(&surplus);
         }
-        surplus.into_iter().map(Iterator::count).sum()
+        surplus.len() as usize
     }
 
     /// Returns true while a page from the store takes memory for a node, or is about to.
@@ -977,7 +979,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         if let (Answer::End(Verdict::Ack), Some(message_id), Some(name)) = (answer, message_id, queue.name_of(group)) {
             self.replica.finish(message_id, Some(name));
             if let Some(here) = self.replica.position_of(message_id) {
-                queue.settle(Some(group), here..here + 1);
+                queue.settle(Some(group), &Bitmap::run(here, 1));
             }
         }
     }

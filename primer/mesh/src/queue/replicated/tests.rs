@@ -3,7 +3,6 @@
 use primer_core::{
     message::NEVER_MS,
     queue::{Event, Overflow, Position, Pushed, Terms},
-    shares::TenantId,
     time::SteadyTime,
 };
 
@@ -29,10 +28,6 @@ impl Content for Order {
 
     fn key(&self) -> Option<u64> {
         None
-    }
-
-    fn tenant(&self) -> TenantId {
-        TenantId::default()
     }
 
     fn is_void(&self) -> bool {
@@ -89,7 +84,7 @@ fn a_duplicate_of_another_node_ends_with_the_original_and_not_before() {
     let (mut replicated, mut queue, position) = with_one_order();
     assert_eq!(replicated.handle_copy(0, &mut queue, OTHER, &arrival(Some(b"order-7"))), None);
     assert!(!replicated.replica.is_done(THEIRS, None), "the other node would end its only copy");
-    queue.settle(None, position.0..position.0 + 1);
+    queue.settle(None, &Bitmap::run(position.0, 1));
     pass_events(&mut replicated, &mut queue);
     assert!(replicated.replica.is_done(THEIRS, None));
 }

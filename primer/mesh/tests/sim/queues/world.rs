@@ -277,7 +277,7 @@ impl World {
         if node.replica.pass_token(self.now_ms, &node.view, |token_holder| !all.contains(&token_holder)) && stores {
             node.store();
         }
-        let surplus: Vec<u64> = node.replica.take_surplus(self.now_ms, false).into_iter().flatten().collect();
+        let surplus: Vec<u64> = node.replica.take_surplus(self.now_ms, false).numbers().collect();
         self.give_away(at, &surplus);
         let node = &mut self.nodes[at];
         while let Some((number, is_under_replicated)) =

@@ -18,6 +18,7 @@ use crate::{
         state::QueueState,
     },
     store::Ticket,
+    store::content::Destination,
 };
 
 /// Side of a queue that frontends use, from [`Queue::backend`].
@@ -192,19 +193,18 @@ impl QueueBackend<'_> {
         let ticket = own.as_ref().map(|(_, own)| own).or(offer.ticket).filter(|_| state.may_keep(queues));
         let copy = own.is_some().then(|| offer.message.clone());
         let offer = Offer { ticket, ..offer };
-        let Taken { position, accepted, note, is_at_once, is_duplicate } =
+        let Taken { accepted, destination, is_at_once, is_duplicate, .. } =
             self.queue.shared_queue.accept(queues, state, now_ms, offer)?;
-        Ok(match (note, own.zip(copy)) {
-            (Some((queue, note)), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
+        Ok(match (destination, own.zip(copy)) {
+            (Some(destination), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
                 let due_ms = now_ms.saturating_add(delay_ms);
-                let place = (queue, position.0);
                 let awaited = (is_awaited && !is_at_once).then(|| Confirmation::of(1));
-                let one = Unwritten { due_ms, ticket, place, note, message, confirmation: awaited.clone() };
+                let one = Unwritten { due_ms, ticket, destination, message, confirmation: awaited.clone() };
                 state.deferred.get_or_insert_default().add(one);
                 awaited.map_or(Offered::Accepted(accepted), Offered::Deferred)
             }
-            (Some((queue, note)), None) => {
-                Offered::ToStore { queue, position: position.0, note, at_once: is_at_once.then_some(accepted) }
+            (Some(Destination { queue, position, note, .. }), None) => {
+                Offered::ToStore { queue, position, note, at_once: is_at_once.then_some(accepted) }
             }
             (None, _) if is_duplicate => Offered::Duplicate { at_once: state.kept.is_none().then_some(accepted) },
             (None, _) => Offered::Accepted(accepted),
@@ -232,7 +232,7 @@ impl QueueBackend<'_> {
         let messages = lens.len();
         let cost = lens.map(crate::message::item::cost).sum();
         self.queue.shared_queue.with(queues, |state, now_ms| {
-            state.check_memory(queues, tenant, cost)?;
+            state.check_memory(queues, tenant, cost, false)?;
             if let Some(storage) = queues.services.storage().filter(|_| state.kept.is_some()) {
                 storage.admits_kept(&queues.services.budget)?;
             }

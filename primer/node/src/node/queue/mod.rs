@@ -119,6 +119,11 @@ pub struct QueueInfo {
     pub counts: Counts,
     /// True if this node has dropped messages of the queue for lack of room within the last minute.
     pub has_trimmed: bool,
+    /// Description of the last trim at this node, which names the limit and the user who lost the most.
+    pub last_trim: Option<String>,
+    /// Ordering key whose first message keeps failing while 1,000 or more wait behind it, or while its group
+    /// has no memory for more busy keys.
+    pub blocked_key: Option<String>,
     /// Publishing time of the oldest message; `None` if the queue is empty or this message is only on the disk.
     pub oldest: Option<SystemTime>,
     /// Groups of the queue.
@@ -193,6 +198,8 @@ impl Queue {
             has_trimmed: state
                 .trimmed_at_ms
                 .is_some_and(|at_ms| self.node.parts.services.clock.now_ms() < at_ms + 60_000),
+            last_trim: state.machine.last_trim().map(|cause| cause.describe("max_messages", "max_bytes")),
+            blocked_key: state.blocked_key(),
             oldest: state.oldest(),
             groups: groups.collect(),
             leader: state.replicated.as_ref().and_then(|one| one.replica.summary().leader.holder()),

@@ -12,7 +12,7 @@ pub(crate) async fn queues_at_risk(queues: &Arc<Queues>) -> Vec<Arc<str>> {
         queues.services.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
     let ask = |state: &mut QueueState| {
         let replicated = state.replicated.as_ref()?;
-        let last = replicated.replica.messages().next_back().map(|(position, _)| position);
+        let last = replicated.replica.last_position();
         Some((is_draining && replicated.has_role(), last, state.await_summary(queues)?))
     };
     let all = queues.registry.all().into_iter().filter(|queue| queue.is_known());

@@ -12,9 +12,6 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{cluster::Confirmation, message::item::Shared};
 
-/// Approximate memory of a replica for each run of consecutive message IDs, in bytes.
-pub(crate) const RUN_BYTES: usize = 96;
-
 pub(crate) type Machine = ReplicatedQueue<Shared, Arc<Confirmation>>;
 
 #[derive(Debug)]

@@ -111,6 +111,11 @@ struct Pair {
 
 impl Pair {
     fn take(&mut self, cause: Cause) {
+        let loading = self.model.crews.iter().flat_map(|crew| {
+            let group = self.queue.tracker.groups.get(usize::from(crew.id.0));
+            group.into_iter().flat_map(|group| group.unloaded.keys()).map(|position| (crew.serial, Position(*position)))
+        });
+        self.model.loading_retries = loading.collect();
         let events = self.queue.take_events();
         self.model.take(events, cause);
     }
@@ -148,8 +153,8 @@ impl Pair {
                     self.model.ids.push((id, now_ms + terms.dedupe_window_ms, position));
                 }
                 let is_within = self.queue.len() <= terms.messages_max && self.queue.bytes() <= terms.bytes_max;
-                let unleased =
-                    self.queue.all_positions().into_iter().flatten().filter(|one| !self.queue.tracker.is_leased(*one));
+                let all = self.queue.all_positions();
+                let unleased = all.numbers().filter(|position| !self.queue.tracker.is_leased(*position));
                 assert!(is_within || terms.overflow != Overflow::Reject && unleased.eq([position.0]));
             }
             Err(_) => {
@@ -225,9 +230,12 @@ impl Pair {
                 let is_time = mail.due_ms <= self.model.now_ms;
                 let is_due = matches!(state, Some(State::Ready(attempts)) if attempts.is_redelivery() || is_time);
                 let is_held = !is_any && mail.letter.key.is_some_and(|key| held.contains(&key));
-                is_due && !mail.is_gone && !is_held
+                is_due
+                    && !mail.is_gone
+                    && !is_held
+                    && !self.model.loading_retries.contains(&(crew.serial, mail.position))
             });
-            let waits_for_store = !self.queue.tracker.messages.to_load.is_empty();
+            let waits_for_store = self.queue.tracker.messages.has_requests();
             assert!(ready.is_none() || waits_for_store, "{ready:?} could have been dispatched");
         }
     }
@@ -352,7 +360,10 @@ impl Pair {
                 }
             }
             Act::Evict(below) => {
-                self.queue.evict_below(below);
+                let stored =
+                    self.model.mails.iter().filter(|mail| mail.letter.reference.get().is_some_and(|at| at < below));
+                let victims = stored.map(|mail| Bitmap::run(mail.position.0, 1)).collect();
+                self.queue.evict(&RangeSet::new(), &victims);
                 self.take(Cause::Evict(below));
             }
             Act::Chill(hot_max) => self.queue.tracker.messages.chill_to(hot_max, &self.queue.tracker.groups),
