@@ -16,6 +16,10 @@ const PROMPT_PAUSE_MS: u64 = 3;
 /// Number of unanswered messages marking the start of a slow publisher's backlog.
 const BURST_MESSAGES: usize = 10;
 
+/// Number of unacknowledged messages from which a publisher is never kept waiting. That many messages justify a sync of
+/// their own, and the publisher's window may be full.
+const STREAM_MESSAGES: usize = 100;
+
 /// Smallest delay of an answer with an effect above the jitter.
 const TELLING_DELAY_MS: u32 = 30;
 
@@ -90,7 +94,9 @@ impl PublishPattern {
         self.is_measuring = is_due || now_ms < self.respite_until_ms;
         // One longer pause of a publisher that is always prompt is only a hiccup of its machine.
         let is_prompt = self.own_cycle.into_iter().chain([cycle]).any(|cycle| cycle.pause_ms() < PROMPT_PAUSE_MS);
-        if self.is_measuring || is_prompt { Patience::Impatient } else { Patience::Patient }
+        // The gaps between the reads of a stream measure the broker's own work, and say nothing about the publisher.
+        let is_streaming = unanswered + new >= STREAM_MESSAGES;
+        if self.is_measuring || is_prompt || is_streaming { Patience::Impatient } else { Patience::Patient }
     }
 
     /// Compares a cycle with the publisher's own.
@@ -165,6 +171,15 @@ mod tests {
         let pause_ms = |answer_ms: u64| if answer_ms % 1_000 == 500 { 10 } else { 0 };
         let (messages, _) = run(|_, answer_ms| answer_ms + pause_ms(answer_ms));
         assert_eq!(messages, HOUR_MS / SYNC_MS - HOUR_MS / 1_000);
+    }
+
+    /// Regression: if the broker took 3 ms to process one read of a burst, the rest of the burst waited for 150 ms.
+    #[test]
+    fn slow_reads_do_not_delay_pipelined_burst() {
+        let mut pattern = PublishPattern::default();
+        for read in 0..5 {
+            assert_eq!(pattern.on_publishes(5 * read as u64, 600 * read, 600), Patience::Impatient, "read {read}");
+        }
     }
 
     #[test]
