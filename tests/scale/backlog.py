@@ -377,6 +377,8 @@ def measure(kind, count):
         insist(kind.greet).close()
         insist(kind.create)
         filling_s = timed(lambda: kind.fill(count))
+        if kind.nodes > 1:
+            time.sleep(1)  # the first node writes its copies within 50 ms, and is the only one to keep its disk
         for process in running:
             process.kill()
         disk_bytes = sum(os.stat(path).st_blocks * 512 for path in files(f"{kind.folder}/0"))
