@@ -155,6 +155,8 @@ fn a_will_is_published_for_a_killed_client_and_not_for_one_that_says_goodbye() {
             start_sub(&broker, &[&["-V", version, "-t", "x"], &will[..]].concat())
         };
         let left = with_will(&format!("wills/{version}/left"));
+        // mosquitto_sub 2.0.11 sends DISCONNECT from its signal handler, and deadlocks if it is still writing SUBSCRIBE.
+        left.await_idle();
         left.terminate();
         left.wait(PROGRAM_TIMEOUT);
         if version == "mqttv5" {

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use primer_harness::ScratchDir;
 use primer_harness::program::{Signal, signal};
+use primer_harness::{ScratchDir, eventually};
 
 /// Time limit of a third-party program. Its start alone may take a second on a busy machine.
 pub(crate) const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -96,6 +96,13 @@ impl Program {
             .filter_map(|line| line.strip_suffix('\n'))
             .map(str::to_owned)
             .collect()
+    }
+
+    /// Waits until the main thread is blocked in a system call.
+    #[track_caller]
+    pub(crate) fn await_idle(&self) {
+        let status = format!("/proc/{}/status", self.pid());
+        eventually("the program is idle", || fs::read_to_string(&status).is_ok_and(|text| text.contains("State:\tS")));
     }
 
     /// Requests an orderly end with SIGTERM.
