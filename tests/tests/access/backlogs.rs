@@ -218,6 +218,27 @@ fn many_bound_queues_do_not_fill_memory() {
     assert!(drain(worker(&broker, "$queue/q79/#"), 2_999).1.into_iter().eq(0..3_000));
 }
 
+/// Regression: one read from a publisher was routed as a whole, and its unwritten entries exceeded the memory limit.
+#[test]
+#[ignore = "slow"]
+fn burst_to_many_offline_sessions_is_accepted() {
+    let place = Place::new();
+    let broker = site(&place, &["--memory-limit", "16M"], "", "");
+    let display = |number: u32| {
+        let connect = login(&format!("display{number}"), "office", "secret").clean(false).session_expiry(3600);
+        Client::open(broker.addr(), &connect)
+    };
+    for number in 0..600 {
+        let mut display = display(number);
+        assert_eq!(display.subscribe("plant/#", 1), 1);
+        display.disconnect();
+    }
+    publish(&broker, "flood", 0..1_000, 86, &[]);
+    for number in [0, 599] {
+        assert!(drain(display(number), 999).1.into_iter().eq(0..1_000));
+    }
+}
+
 /// Regression: a queue that rejects when full was charged half of its disk space, and pushed out all other messages.
 #[test]
 #[ignore = "slow"]

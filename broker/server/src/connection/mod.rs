@@ -57,8 +57,8 @@ use crate::{
     blocking,
     lifecycle::{end, events},
     limits::{
-        BATCH_PACKETS_MAX, FILTERS_PER_TURN_MAX, LAST_WAIT, LINGER, LINGER_AT_STOP, NODES_TIMEOUT, PROVISION_BYTES_MAX,
-        READ_BUFFER_BYTES, READS_PER_TURN_MAX, STEPS_PER_CLOCK_READ, STORE_TIMEOUT, TURN_MS_MAX, WRITES_PER_FLUSH_MAX,
+        FILTERS_PER_TURN_MAX, LAST_WAIT, LINGER, LINGER_AT_STOP, NODES_TIMEOUT, PROVISION_BYTES_MAX, READ_BUFFER_BYTES,
+        READS_PER_TURN_MAX, STEPS_PER_CLOCK_READ, STORE_TIMEOUT, TURN_MS_MAX, WRITES_PER_FLUSH_MAX,
     },
     loops::BrokerName,
     publish::{
@@ -894,7 +894,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if parsed.needs_share {
                 self.await_link_share();
             }
-            if parsed.needs_share || self.activity.awaits_suback() || tally.fills_turn() {
+            if parsed.needs_share || self.activity.awaits_suback() || tally.fills_turn() || batch.is_full(&hub.plane) {
                 self.activity.has_rest = true;
                 break result;
             }
@@ -938,7 +938,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         state.ensure_buffer();
         let mut got_credit = false;
         let publishes = tally.publishes.iter().sum::<u64>();
-        while steps.len() < BATCH_PACKETS_MAX && !tally.fills_turn() {
+        let packets_max = Batch::packets_max(&self.hub);
+        while steps.len() < packets_max && !tally.fills_turn() {
             let (packet, len) = match codec::decode(bytes.get(parsed.used..).unwrap_or_default(), &self.rules) {
                 Ok(Decoded::Packet { packet, len }) => (packet, len),
                 Ok(Decoded::Incomplete { .. }) => {

@@ -24,7 +24,7 @@ use primer_mqtt::codec::packet::QoS;
 use self::frames::Frames;
 use crate::{
     access::Identity,
-    limits::{DELIVERIES_PER_TURN_MAX, TURN_MS_MAX},
+    limits::{BATCH_PACKETS_MAX, DELIVERIES_PER_TURN_MAX, LIMIT_BYTES_PER_UNWRITTEN_ENTRY, TURN_MS_MAX},
     options::Options,
     publication::{Burst, Publication},
     schema,
@@ -49,6 +49,8 @@ pub(crate) struct Batch<'b> {
     /// True if heavy work may run beside the runtime's workers. False in calls of the host program.
     may_step_aside: bool,
     deliveries: usize,
+    /// Entries of sessions and queues that stay in memory until the draft is written.
+    unwritten_entries: usize,
     /// True if the current burst may have several destinations, so that messages are worth keeping.
     has_many: bool,
     run: Run<'b>,
@@ -102,6 +104,10 @@ struct ForStore {
     destinations: Destinations,
 }
 
+fn unwritten_entries_max(plane: &Plane) -> usize {
+    plane.budget.limit().div_ceil(LIMIT_BYTES_PER_UNWRITTEN_ENTRY)
+}
+
 impl<'b> Batch<'b> {
     /// Begins a batch in code that the host program may call.
     pub(crate) fn begin(hub: &'b Hub) -> Self {
@@ -143,6 +149,7 @@ impl<'b> Batch<'b> {
             link_share: None,
             may_step_aside: true,
             deliveries: 0,
+            unwritten_entries: 0,
             run: Run::of(bytes),
             own: Vec::new(),
             sent: 0,
@@ -204,6 +211,21 @@ impl<'b> Batch<'b> {
         self.deliveries > DELIVERIES_PER_TURN_MAX
     }
 
+    /// Returns true if the batch must be submitted before it accepts more publishes.
+    pub(crate) fn is_full(&self, plane: &Plane) -> bool {
+        self.unwritten_entries >= unwritten_entries_max(plane)
+    }
+
+    /// Returns the number of packets that may be parsed before the next call of [`is_full`](Self::is_full). A parsed
+    /// publish cannot be put back, and its destinations are not known yet, so this assumes that it reaches all of them.
+    pub(crate) fn packets_max(hub: &Hub) -> usize {
+        if hub.plane.storage().is_none() {
+            return BATCH_PACKETS_MAX;
+        }
+        let destinations = hub.registry.len() + hub.plane.node.backend().queue_count();
+        (unwritten_entries_max(&hub.plane) / destinations.max(1)).clamp(1, BATCH_PACKETS_MAX)
+    }
+
     /// Returns the publication as a message in the memory of the run. Meant for messages that are sent at once.
     pub(crate) fn message(&mut self, publication: &Publication<'_>) -> Message {
         self.run.message(&publication.parts())
@@ -253,6 +275,7 @@ impl<'b> Batch<'b> {
         }
         if let Some(stored) = self.stored.get_mut(index) {
             stored.destinations.push(queue, position, &self.note);
+            self.unwritten_entries += 1;
         }
     }
 
@@ -260,6 +283,7 @@ impl<'b> Batch<'b> {
     pub(crate) fn add_destination(&mut self, index: usize, queue: QueueId, position: u64, note: &[u8]) {
         if let Some(stored) = self.stored.get_mut(index) {
             stored.destinations.push(queue, position, note);
+            self.unwritten_entries += 1;
         }
     }
 

@@ -5,7 +5,7 @@ use std::{
     hash::BuildHasher,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -24,16 +24,27 @@ pub(crate) struct Registry {
     shards: Box<[Shard]>,
     hasher: primer::internal::system::HashState,
     next_key: AtomicU64,
+    len: AtomicUsize,
 }
 
 impl Default for Registry {
     fn default() -> Self {
         let shards = (0..REGISTRY_SHARDS).map(|_| Shard::default()).collect();
-        Self { shards, hasher: primer::internal::system::hash_state(), next_key: AtomicU64::new(0) }
+        Self {
+            shards,
+            hasher: primer::internal::system::hash_state(),
+            next_key: AtomicU64::new(0),
+            len: AtomicUsize::new(0),
+        }
     }
 }
 
 impl Registry {
+    /// Returns the number of sessions, without taking a lock.
+    pub(crate) fn len(&self) -> usize {
+        self.len.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn get(&self, client_id: &str) -> Option<Arc<SharedSession>> {
         let hash = self.hash(client_id);
         self.shard(hash).lock().find(hash, |session| *session.client_id == *client_id).map(Arc::clone)
@@ -64,6 +75,7 @@ impl Registry {
         let entry =
             sessions.entry(hash, |session| session.client_id == *client_id, |session| self.hash(&session.client_id));
         let create = || {
+            self.len.fetch_add(1, Ordering::Relaxed);
             let key = SubscriberKey(self.next_key.fetch_add(1, Ordering::Relaxed));
             Arc::new(SharedSession::new(key, Arc::clone(client_id), Backlog::new(Arc::clone(bounds))))
         };
@@ -74,6 +86,7 @@ impl Registry {
         let hash = self.hash(&session.client_id);
         if let Ok(entry) = self.shard(hash).lock().find_entry(hash, |known| known.key == session.key) {
             entry.remove();
+            self.len.fetch_sub(1, Ordering::Relaxed);
         }
     }
 

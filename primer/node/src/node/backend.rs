@@ -158,6 +158,13 @@ impl Backend<'_> {
         self.node.parts.log_host.voters()
     }
 
+    /// Returns the number of queues on this node, including outboxes and the queues of rules.
+    #[inline]
+    #[must_use]
+    pub fn queue_count(self) -> usize {
+        self.node.parts.queues.registry.len()
+    }
+
     /// Returns true if any log is bound to topics.
     #[inline]
     #[must_use]
