@@ -28,9 +28,12 @@ pub(crate) const YIELD_BYTES_MAX: usize = 1024;
 /// Maximum number of steps that a batch collects before carrying them out. Keeps the data of the batch in the cache.
 pub(crate) const BATCH_PACKETS_MAX: usize = 2048;
 
-/// Bytes of the memory limit for each unwritten entry that one batch may add to sessions and queues. An entry takes
-/// about 350 bytes until it is written, so a batch uses about a sixth of the limit, and at most twice that.
-pub(crate) const LIMIT_BYTES_PER_UNWRITTEN_ENTRY: usize = 2048;
+/// Spare memory that a batch needs for each entry that it adds to a session or queue, in bytes. An entry takes about
+/// 350 bytes until it is written, so a batch uses about a sixth of the spare memory.
+pub(crate) const SPARE_BYTES_PER_UNWRITTEN_ENTRY: usize = 2048;
+
+/// Entries that a batch may add even without spare memory, so that many messages still share one sync.
+pub(crate) const UNWRITTEN_ENTRIES_MIN: usize = 256;
 
 /// Maximum number of publishes that are routed together, under one lock per destination that other publishers wait for.
 pub(crate) const BURST_MAX: usize = 256;

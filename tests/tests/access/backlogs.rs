@@ -218,10 +218,10 @@ fn many_bound_queues_do_not_fill_memory() {
     assert!(drain(worker(&broker, "$queue/q79/#"), 2_999).1.into_iter().eq(0..3_000));
 }
 
-/// Regression: one read from a publisher was routed as a whole, and its unwritten entries exceeded the memory limit.
+/// Regression: the unwritten entries of one read, or of several concurrent publishers, exceeded the memory limit.
 #[test]
 #[ignore = "slow"]
-fn burst_to_many_offline_sessions_is_accepted() {
+fn concurrent_bursts_to_many_offline_sessions_are_accepted() {
     let place = Place::new();
     let broker = site(&place, &["--memory-limit", "16M"], "", "");
     let display = |number: u32| {
@@ -233,9 +233,18 @@ fn burst_to_many_offline_sessions_is_accepted() {
         assert_eq!(display.subscribe("plant/#", 1), 1);
         display.disconnect();
     }
-    publish(&broker, "flood", 0..1_000, 86, &[]);
+    std::thread::scope(|scope| {
+        for device in 0..10 {
+            let (broker, user) = (&broker, ["flood", "sensor"][device as usize % 2]);
+            let expiry = Vec::from_iter((device % 3 > 0).then(|| prop::message_expiry_interval(86_400 * device)));
+            let numbers = 200 * device..200 * (device + 1);
+            scope.spawn(move || publish(broker, user, numbers, 20 + 30 * device as usize, &expiry));
+        }
+    });
+    publish(&broker, "flood", 2_000..2_001, 86, &[]);
     for number in [0, 599] {
-        assert!(drain(display(number), 999).1.into_iter().eq(0..1_000));
+        let (sensor, flood) = drain(display(number), 2_000);
+        assert!(BTreeSet::from_iter(sensor.into_iter().chain(flood)).into_iter().eq(0..=2_000));
     }
 }
 

@@ -16,8 +16,8 @@ const PROMPT_PAUSE_MS: u64 = 3;
 /// Number of unanswered messages marking the start of a slow publisher's backlog.
 const BURST_MESSAGES: usize = 10;
 
-/// Number of unacknowledged messages from which a publisher is never kept waiting. That many messages justify a sync of
-/// their own, and the publisher's window may be full.
+/// The store never delays its sync for a publisher with this many unacknowledged messages. They justify a sync of their
+/// own, and the publisher's window may be full.
 const STREAM_MESSAGES: usize = 100;
 
 /// Smallest delay of an answer with an effect above the jitter.

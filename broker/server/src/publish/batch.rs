@@ -24,7 +24,9 @@ use primer_mqtt::codec::packet::QoS;
 use self::frames::Frames;
 use crate::{
     access::Identity,
-    limits::{BATCH_PACKETS_MAX, DELIVERIES_PER_TURN_MAX, LIMIT_BYTES_PER_UNWRITTEN_ENTRY, TURN_MS_MAX},
+    limits::{
+        BATCH_PACKETS_MAX, DELIVERIES_PER_TURN_MAX, SPARE_BYTES_PER_UNWRITTEN_ENTRY, TURN_MS_MAX, UNWRITTEN_ENTRIES_MIN,
+    },
     options::Options,
     publication::{Burst, Publication},
     schema,
@@ -104,8 +106,11 @@ struct ForStore {
     destinations: Destinations,
 }
 
+/// Returns the most entries that one batch may add. Large batches use only the lower half of the memory limit, which
+/// leaves the upper half for a small batch from each of many concurrent publishers.
 fn unwritten_entries_max(plane: &Plane) -> usize {
-    plane.budget.limit().div_ceil(LIMIT_BYTES_PER_UNWRITTEN_ENTRY)
+    let spare_bytes = (plane.budget.limit() / 2).saturating_sub(plane.budget.used());
+    (spare_bytes / SPARE_BYTES_PER_UNWRITTEN_ENTRY).max(UNWRITTEN_ENTRIES_MIN)
 }
 
 impl<'b> Batch<'b> {
