@@ -253,7 +253,9 @@ fn check_room(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<()
 /// known to be missing.
 fn check_disk(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
     let Some(storage) = plane.storage() else { return Ok(()) };
-    let is_awaited = held.is_first || state.is_connected() && !state.has_next();
+    // On such a disk, a page is requested only when the client has nothing else to receive.
+    let is_requested = held.path == DeliveryPath::Repaired;
+    let is_awaited = held.is_first || state.is_connected() && (is_requested || !state.has_next());
     if !is_awaited && storage.is_above(COPIES_DISK_PERCENT) {
         return Err(Refused::DiskLimit);
     }

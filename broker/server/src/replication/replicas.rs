@@ -149,11 +149,16 @@ pub(crate) fn merge(hub: &Hub, state: &mut SessionState, from: NodeId, report: &
 /// Lets the replica act. Returns the reports for other nodes.
 pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionReport)> {
     place(hub, state);
-    let can_hold_nothing = state.is_free() && disk_health(&hub.plane, state.durable.as_deref()) != DiskHealth::Sound;
+    // On such a disk, a copy may evict a message that has no other copy. Only a connected client is worth that risk.
+    let is_short_of_space = hub.plane.storage().is_some_and(|storage| storage.is_above(COPIES_DISK_PERCENT));
+    let can_hold_nothing = state.is_free()
+        && (is_short_of_space || disk_health(&hub.plane, state.durable.as_deref()) != DiskHealth::Sound);
+    let is_paced = is_short_of_space && !state.is_free();
     let Some(replica) = state.replica.as_mut().filter(|one| one.ownership.moving() != Some(Moving::Claiming)) else {
         return Vec::new();
     };
     let was_catching_up = replica.messages.is_catching_up();
+    replica.messages.pace_fetch(is_paced);
     let mut reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
     let has_caught_up = was_catching_up && !replica.messages.is_catching_up();
     if can_hold_nothing {

@@ -21,6 +21,7 @@ pub(super) struct CatchUp {
     must_ask: bool,
     /// True while a large backlog stays where it is. New messages stay parked behind its place.
     is_suspended: bool,
+    pub(super) pace: Pace,
     /// Number of the last question.
     round: u64,
     /// Nodes that have not answered the last question.
@@ -46,11 +47,25 @@ pub(super) struct CatchUp {
     pub(super) offerers: BTreeSet<NodeId>,
 }
 
+/// How fast a catch-up may request pages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// The host has space for the whole backlog.
+    #[default]
+    Unlimited,
+    /// The host has space for one page, and its client has nothing to receive.
+    OnePage,
+    /// The host has no space until its client has received the last page.
+    Paused,
+}
+
 /// Next action of a catch-up.
 pub(super) enum Step {
     Wait,
     Ask(Purpose),
     Fetch(NodeId, MessageIdSet),
+    /// No node has these messages. The catch-up continues with the others.
+    Skip(MessageIdSet),
     /// The catch-up is over, and has searched for these messages in vain.
     End(MessageIdSet),
 }
@@ -160,6 +175,9 @@ impl CatchUp {
             return Step::Wait;
         }
         if let Some((node, missing)) = self.next_source(seen) {
+            if let Some(step) = self.throttle(now_ms) {
+                return step;
+            }
             self.fetching = self.sources.get(&node).map(|held| (node, held.len()));
             self.waiting_since_ms = now_ms;
             return Step::Fetch(node, missing);
@@ -179,6 +197,29 @@ impl CatchUp {
     /// Returns the missing messages that are searched for.
     pub(super) const fn gaps(&self) -> &MessageIdSet {
         &self.gaps
+    }
+
+    /// Returns the step to take instead of a fetch, if the host is short of space.
+    fn throttle(&mut self, now_ms: u64) -> Option<Step> {
+        match self.pace {
+            Pace::Unlimited => return None,
+            Pace::Paused => return Some(Step::Wait),
+            Pace::OnePage => {}
+        }
+        // Evictions leave gaps that no page fills. They must be settled first, or all later pages would pile up behind
+        // them until the catch-up ends.
+        let unavailable = self.sources.values().fold(self.gaps.clone(), |gaps, held| gaps.without(held));
+        if unavailable.is_empty() || !self.has_client_waited {
+            return None;
+        }
+        if now_ms < self.searching_since_ms + GAP_TIMEOUT_MS {
+            self.ask_at_ms.get_or_insert(now_ms + GAP_GRACE_MS);
+            return Some(Step::Wait);
+        }
+        let unfound = unavailable.without(&self.late_gaps);
+        self.gaps.subtract(&unfound);
+        self.search_anew(now_ms);
+        Some(Step::Skip(unfound))
     }
 
     fn give_up_on_absent(&mut self, now_ms: u64, view: &View, is_patient: bool) {

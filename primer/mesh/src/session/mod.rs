@@ -34,7 +34,7 @@ use primer_core::commit::Refused;
 
 use self::{
     admission::{Addressed, Arrival, Dropped, Intake},
-    catch_up::{CatchUp, Step},
+    catch_up::{CatchUp, Pace, Step},
     gaps::Gaps,
     held_messages::HeldMessages,
     send_order::SendOrder,
@@ -382,6 +382,17 @@ impl SessionReplica {
         out
     }
 
+    /// Sets the pace of a catch-up for the next [`poll`](Self::poll). If the host is short of space, a page is requested
+    /// only when the client has nothing else to receive.
+    pub fn pace_fetch(&mut self, is_short_of_space: bool) {
+        let Some(catch_up) = &mut self.catch_up else { return };
+        catch_up.pace = match (is_short_of_space, self.order.may_send()) {
+            (false, _) => Pace::Unlimited,
+            (true, false) => Pace::OnePage,
+            (true, true) => Pace::Paused,
+        };
+    }
+
     /// Removes a request for messages from the reports of a [`poll`](Self::poll), because the host has no place for
     /// them. Each new message would otherwise bring a whole page of the backlog over the link.
     ///
@@ -578,6 +589,10 @@ impl SessionReplica {
             Step::Fetch(_, held) if self.defers_backlog && held.len() >= LARGE_BACKLOG_MESSAGES => catch_up.suspend(),
             Step::Fetch(node, held) => {
                 out.push((node, Report { held, ..Report::empty(Purpose::Fetch) }));
+            }
+            Step::Skip(unfound) => {
+                self.gaps.handle_unfound(&unfound, view, true);
+                self.order.handle_change();
             }
             Step::End(unfound) => {
                 self.replies.extend(catch_up.offerers.iter().map(|node| (*node, Purpose::Receipt)));

@@ -193,6 +193,11 @@ impl SendOrder {
         self.is_blocked
     }
 
+    /// Returns true unless all messages are sent, or are known to have to wait.
+    pub(super) fn may_send(&self) -> bool {
+        !self.unsent.is_empty() && (!self.is_blocked || self.has_changed)
+    }
+
     /// Returns true if the client waits, and another search may find a message.
     pub(super) const fn may_unblock(&self) -> bool {
         self.is_blocked && self.has_changed

@@ -195,6 +195,59 @@ fn a_spare_copy_takes_its_place_among_the_fetched_messages() {
     assert_eq!(deliver(&mut replica, 0), [1, 2, 1, 3]);
 }
 
+/// Polls a replica that is short of space, and answers its questions with `at_peer`. Returns true if it requests a page.
+fn requests_page(replica: &mut SessionReplica, now_ms: u64, view: &View, at_peer: &[u64]) -> bool {
+    let mut is_requested = false;
+    for _ in 0..2 {
+        replica.pace_fetch(true);
+        for (_, report) in replica.poll(now_ms, view) {
+            is_requested |= report.purpose == Purpose::Fetch;
+            if let Purpose::Ask(round) = report.purpose {
+                replica.handle_report(view, OTHER, &peer_report(Purpose::Answer(round), at_peer));
+            }
+        }
+    }
+    is_requested
+}
+
+fn peer_report(purpose: Purpose, held: &[u64]) -> Report {
+    let mut report = Report::empty(purpose);
+    held.iter().for_each(|number| report.held.insert(of_other(*number)));
+    report
+}
+
+/// Regression: a session copied its peer's whole backlog onto a full disk, which evicted newer messages.
+#[test]
+fn full_disk_requests_page_only_when_client_is_idle() {
+    let (mut replica, view) = leader(0);
+    let at_peer = [1, 2];
+    replica.catch_up();
+    assert!(requests_page(&mut replica, 0, &view, &at_peer));
+    hold(&mut replica, 0, of_other(1), DeliveryPath::Repaired);
+    replica.handle_report(&view, OTHER, &peer_report(Purpose::Fetched, &at_peer));
+
+    assert!(!requests_page(&mut replica, 2 * FETCH_TIMEOUT_MS, &view, &at_peer));
+    assert_eq!(deliver(&mut replica, 2 * FETCH_TIMEOUT_MS), [1]);
+    assert!(requests_page(&mut replica, 2 * FETCH_TIMEOUT_MS, &view, &at_peer));
+}
+
+/// Regression: fetched messages waited behind an evicted one until the whole backlog had been fetched.
+#[test]
+fn full_disk_skips_evicted_message_before_next_page() {
+    let (mut replica, view) = leader(0);
+    let at_peer = [2, 3];
+    replica.catch_up();
+    assert!(requests_page(&mut replica, 0, &view, &at_peer));
+    hold(&mut replica, 0, of_other(2), DeliveryPath::Repaired);
+    replica.handle_report(&view, OTHER, &peer_report(Purpose::Fetched, &at_peer));
+    assert_eq!(deliver(&mut replica, 0), [0; 0]);
+
+    assert!(!requests_page(&mut replica, GAP_TIMEOUT_MS - 1, &view, &at_peer));
+    assert!(!requests_page(&mut replica, GAP_TIMEOUT_MS, &view, &at_peer));
+    assert_eq!(deliver(&mut replica, GAP_TIMEOUT_MS), [2]);
+    assert!(requests_page(&mut replica, GAP_TIMEOUT_MS, &view, &at_peer));
+}
+
 #[test]
 fn a_node_that_becomes_a_holder_parks_new_messages_behind_its_spare_copies() {
     let (mut replica, _) = leader(0);
