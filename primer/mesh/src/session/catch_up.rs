@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     View,
-    message_ids::MessageIdSet,
+    message_ids::{MessageId, MessageIdSet},
     report::{Purpose, Report},
 };
 use crate::{
@@ -21,7 +21,8 @@ pub(super) struct CatchUp {
     must_ask: bool,
     /// True while a large backlog stays where it is. New messages stay parked behind its place.
     is_suspended: bool,
-    pub(super) pace: Pace,
+    /// True while the host has no space for another page, but will have once its client has received the last one.
+    pub(super) is_paused: bool,
     /// Number of the last question.
     round: u64,
     /// Nodes that have not answered the last question.
@@ -45,18 +46,6 @@ pub(super) struct CatchUp {
     pub(super) has_client_waited: bool,
     /// Nodes that get a receipt at the end.
     pub(super) offerers: BTreeSet<NodeId>,
-}
-
-/// How fast a catch-up may request pages.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Pace {
-    /// The host has space for the whole backlog.
-    #[default]
-    Unlimited,
-    /// The host has space for one page, and its client has nothing to receive.
-    OnePage,
-    /// The host has no space until its client has received the last page.
-    Paused,
 }
 
 /// Next action of a catch-up.
@@ -175,7 +164,7 @@ impl CatchUp {
             return Step::Wait;
         }
         if let Some((node, missing)) = self.next_source(seen) {
-            if let Some(step) = self.throttle(now_ms) {
+            if let Some(step) = self.settle_unavailable(now_ms).or(self.is_paused.then_some(Step::Wait)) {
                 return step;
             }
             self.fetching = self.sources.get(&node).map(|held| (node, held.len()));
@@ -199,16 +188,30 @@ impl CatchUp {
         &self.gaps
     }
 
-    /// Returns the step to take instead of a fetch, if the host is short of space.
-    fn throttle(&mut self, now_ms: u64) -> Option<Step> {
-        match self.pace {
-            Pace::Unlimited => return None,
-            Pace::Paused => return Some(Step::Wait),
-            Pace::OnePage => {}
+    /// Returns the newest message of each writer that other nodes have reported.
+    pub(super) fn newest_reported(&self) -> Vec<MessageId> {
+        let mut newest = BTreeMap::new();
+        for (first, last) in self.sources.values().flat_map(MessageIdSet::runs) {
+            let known = newest.entry(first.writer).or_insert(first);
+            *known = first.with(last).max(*known);
         }
-        // Evictions leave gaps that no page fills. They must be settled first, or all later pages would pile up behind
-        // them until the catch-up ends.
-        let unavailable = self.sources.values().fold(self.gaps.clone(), |gaps, held| gaps.without(held));
+        newest.into_values().collect()
+    }
+
+    pub(super) fn runs_to_fetch(&self) -> usize {
+        self.sources.values().map(MessageIdSet::run_count).sum()
+    }
+
+    /// Returns the messages among `missing` that no node has reported.
+    pub(super) fn unavailable(&self, missing: MessageIdSet) -> MessageIdSet {
+        self.sources.values().fold(missing, |missing, held| missing.without(held))
+    }
+
+    /// Returns the step that comes before the next fetch, if the client waits for messages that no node has.
+    ///
+    /// Eviction and expiry leave such gaps. All later pages would pile up behind them until the catch-up ends.
+    fn settle_unavailable(&mut self, now_ms: u64) -> Option<Step> {
+        let unavailable = self.unavailable(self.gaps.clone());
         if unavailable.is_empty() || !self.has_client_waited {
             return None;
         }

@@ -90,6 +90,11 @@ impl Gaps {
         missing.without(&self.cut_off)
     }
 
+    /// Returns the messages that no search has decided about.
+    pub(super) fn unsettled(&self, missing: &MessageIdSet) -> MessageIdSet {
+        self.searchable(missing).without(&self.given_up)
+    }
+
     /// Returns true if any of the messages is known to exist.
     pub(super) fn is_any_elsewhere(&self, missing: &MessageIdSet) -> bool {
         !self.elsewhere.intersection(missing).is_empty()
@@ -111,14 +116,15 @@ impl Gaps {
         }
     }
 
-    /// Forgets messages that have arrived, and the oldest entries beyond a bound.
-    pub(super) fn tidy(&mut self, seen: &MessageIdSet) {
+    /// Forgets messages that have arrived, and the oldest entries beyond a bound. `runs_to_fetch` is the number of runs
+    /// that a catch-up has yet to fetch.
+    pub(super) fn tidy(&mut self, seen: &MessageIdSet, runs_to_fetch: usize) {
         let had_some = !self.elsewhere.is_empty();
         self.elsewhere = self.elsewhere.without(seen);
         self.elsewhere.keep_last(DONE_RUNS_MAX);
         self.is_unstored |= had_some && self.elsewhere.is_empty();
-        // Each gap before a held message is followed by a run of seen messages, and must stay given up.
-        let runs_max = DONE_RUNS_MAX + seen.run_count();
+        // Each gap that must stay given up is followed by a run of messages that are seen, or are about to be fetched.
+        let runs_max = DONE_RUNS_MAX + seen.run_count() + runs_to_fetch;
         if self.given_up.run_count() > 2 * runs_max {
             self.given_up = self.given_up.without(seen);
             self.given_up.keep_last(runs_max);

@@ -34,7 +34,7 @@ use primer_core::commit::Refused;
 
 use self::{
     admission::{Addressed, Arrival, Dropped, Intake},
-    catch_up::{CatchUp, Pace, Step},
+    catch_up::{CatchUp, Step},
     gaps::Gaps,
     held_messages::HeldMessages,
     send_order::SendOrder,
@@ -236,6 +236,9 @@ impl SessionReplica {
         let arrived = if path.is_new() { self.note_arrival(message_id) } else { 0 };
         let mut gap = MessageIdSet::default();
         gap.insert_run(message_id.with(seen.max(arrived).saturating_add(1)), message_id.number.saturating_sub(1));
+        if path == DeliveryPath::Repaired {
+            gap = self.gaps.unsettled(&gap);
+        }
         if !gap.is_empty() {
             self.catch_up.get_or_insert_default().add_gaps(now_ms, &gap);
             // Any other gap may be a message that another thread has not sent yet, and never will if its node dies.
@@ -378,19 +381,16 @@ impl SessionReplica {
             out.extend(self.progress(view));
         }
         self.forget_oldest();
-        self.gaps.tidy(&self.seen);
+        self.gaps.tidy(&self.seen, self.catch_up.as_ref().map_or(0, |catch_up| catch_up.runs_to_fetch()));
         out
     }
 
     /// Sets the pace of a catch-up for the next [`poll`](Self::poll). If the host is short of space, a page is requested
     /// only when the client has nothing else to receive.
     pub fn pace_fetch(&mut self, is_short_of_space: bool) {
-        let Some(catch_up) = &mut self.catch_up else { return };
-        catch_up.pace = match (is_short_of_space, self.order.may_send()) {
-            (false, _) => Pace::Unlimited,
-            (true, false) => Pace::OnePage,
-            (true, true) => Pace::Paused,
-        };
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.is_paused = is_short_of_space && self.order.may_send();
+        }
     }
 
     /// Removes a request for messages from the reports of a [`poll`](Self::poll), because the host has no place for
@@ -581,6 +581,16 @@ impl SessionReplica {
     fn poll_catch_up(&mut self, now_ms: u64, view: &View, out: &mut Vec<(NodeId, Report)>) {
         let Some(catch_up) = self.catch_up.as_mut().filter(|catch_up| !catch_up.is_suspended()) else { return };
         self.rounds = self.rounds.wrapping_add(1);
+        if catch_up.has_client_waited && !catch_up.is_asking() {
+            // One search also settles the gaps in the pages that are still to come.
+            for newest in catch_up.newest_reported() {
+                let missing = self.gaps.before(newest, &self.seen);
+                let unavailable = catch_up.unavailable(self.gaps.searchable(&missing));
+                if !unavailable.is_empty() {
+                    catch_up.add_gaps(now_ms, &unavailable);
+                }
+            }
+        }
         // On a thin link an answer takes long, and a message that is known to exist is worth the wait.
         let is_patient = self.gaps.is_any_elsewhere(&catch_up.gaps().without(&self.seen));
         match catch_up.step(now_ms, view, &self.order.without_spares(&self.seen), self.rounds, is_patient) {

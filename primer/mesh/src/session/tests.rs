@@ -233,19 +233,22 @@ fn full_disk_requests_page_only_when_client_is_idle() {
 
 /// Regression: fetched messages waited behind an evicted one until the whole backlog had been fetched.
 #[test]
-fn full_disk_skips_evicted_message_before_next_page() {
+fn catch_up_skips_all_evicted_messages_in_one_search() {
     let (mut replica, view) = leader(0);
-    let at_peer = [2, 3];
+    let at_peer = Vec::from_iter((1..=5_000).map(|number| 2 * number));
     replica.catch_up();
     assert!(requests_page(&mut replica, 0, &view, &at_peer));
     hold(&mut replica, 0, of_other(2), DeliveryPath::Repaired);
     replica.handle_report(&view, OTHER, &peer_report(Purpose::Fetched, &at_peer));
     assert_eq!(deliver(&mut replica, 0), [0; 0]);
 
-    assert!(!requests_page(&mut replica, GAP_TIMEOUT_MS - 1, &view, &at_peer));
-    assert!(!requests_page(&mut replica, GAP_TIMEOUT_MS, &view, &at_peer));
+    for now_ms in [0, GAP_TIMEOUT_MS - 1, GAP_TIMEOUT_MS] {
+        assert!(!requests_page(&mut replica, now_ms, &view, &at_peer));
+    }
     assert_eq!(deliver(&mut replica, GAP_TIMEOUT_MS), [2]);
     assert!(requests_page(&mut replica, GAP_TIMEOUT_MS, &view, &at_peer));
+    hold(&mut replica, GAP_TIMEOUT_MS, of_other(4), DeliveryPath::Repaired);
+    assert_eq!(deliver(&mut replica, GAP_TIMEOUT_MS), [4]);
 }
 
 #[test]

@@ -80,11 +80,14 @@ fn next_stubs(plane: &Plane, state: &mut SessionState, messages_max: usize) -> V
     let Some(replica) = &mut state.replica else {
         return state.active.queue.to_load().take(messages_max).collect();
     };
-    let Some(next) = replica.next_to_send(&state.active.queue, plane.clock.now_ms()) else { return Vec::new() };
-    // The next positions are only a guess at the order. Loaded messages that still wait must not pile up.
-    if state.active.queue.ready_bytes() > 4 * LOAD_BYTES_MAX {
+    let next = replica.next_to_send(&state.active.queue, plane.clock.now_ms());
+    // The next positions are only a guess at the order. Loaded messages that still wait must not pile up, nor take the
+    // memory that is needed to fetch the older ones.
+    let is_in_the_way = next.is_none() && state.memory.is_exhausted(&plane.budget);
+    if is_in_the_way || next.is_some() && state.active.queue.ready_bytes() > 4 * LOAD_BYTES_MAX {
         state.active.queue.page_out();
     }
+    let Some(next) = next else { return Vec::new() };
     let stub = |position| state.active.stub_at(position);
     state.active.queue.ready_from(next).take(messages_max).filter_map(stub).collect()
 }

@@ -24,6 +24,9 @@ const MEMORY_LIMIT_BYTES: usize = 4 << 20;
 /// Messages can take 40 MB of this limit. The readings of a backlog take up to 25 MB, and the replaced pictures 80 MB.
 const DISK_LIMIT_BYTES: u64 = 66 << 20;
 
+/// Messages of 3,000 bytes that fit within that limit, at most.
+const FLOOD_MESSAGES_PER_DISK: usize = 13_000;
+
 /// Readings in a backlog. They would fill the memory at 100 bytes each.
 const READINGS: u64 = 40_000;
 
@@ -277,12 +280,19 @@ struct Flood {
     has_other_users: bool,
 }
 
+/// Messages of a flood that all destinations have kept.
+#[derive(Debug, Clone, Copy)]
+struct Kept {
+    total: usize,
+    /// Number of the newest messages, up to the first gap.
+    newest: usize,
+}
+
 impl Flood {
     const LEN: usize = 25_000;
 
-    /// Checks that the other users lose nothing. Returns the number of the flood's newest messages that all destinations
-    /// have kept without a gap.
-    fn run(self, seed: u64) -> usize {
+    /// Checks that the other users lose nothing.
+    fn run(self, seed: u64) -> Kept {
         let mut site = Site::start(seed, &[Worker::Healthy], self.max_messages);
         let flooder = site.mix.users;
         let mut devices = Devices::connect(&mut site.world, flooder + 1);
@@ -296,7 +306,7 @@ impl Flood {
         site.world.run(u64::from(SHORT_TTL_S + 1) * SECOND);
         site.print_stats();
         let readings = &devices.readings;
-        let mut survivors = Vec::new();
+        let mut kept = Kept { total: usize::MAX, newest: usize::MAX };
         for destination in site.destinations.clone() {
             for received in site.drain(destination, readings) {
                 let (flood, others): (Vec<usize>, Vec<usize>) =
@@ -309,14 +319,16 @@ impl Flood {
                     !received.contains(&number) && top.is_none_or(|top| readings[number].priority == *top)
                 };
                 let newest = flood.iter().rev().take_while(|number| !has_gap(**number));
-                survivors.push(newest.filter(|number| received.contains(number)).count());
+                let newest = newest.filter(|number| received.contains(number)).count();
+                let total = flood.iter().filter(|number| received.contains(number)).count();
+                kept = Kept { total: kept.total.min(total), newest: kept.newest.min(newest) };
                 // Separate sessions stay below their limits, and on a pair they may be spread over both disks.
                 let may_fit = destination == Destination::SeparateSessions && self.max_messages.is_some()
                     || site.world.machines.len() > 1 && self.max_messages.is_none();
-                assert!(may_fit || survivors.last() < Some(&flood.len()), "the limit was never reached");
+                assert!(may_fit || newest < flood.len(), "the limit was never reached");
             }
         }
-        survivors.into_iter().min().unwrap()
+        kept
     }
 }
 
@@ -326,7 +338,13 @@ fn full_disk_evicts_oldest_messages_of_largest_user() {
     for_each_seed(4, |seed| {
         let flood = |has_other_users| Flood { max_messages: None, payload_bytes: 3_000, has_other_users }.run(seed);
         let (alone, among_others) = (flood(false), flood(true));
-        assert!(alone > 3_000 && among_others >= alone * 3 / 4, "{among_others} messages were kept, and {alone} alone");
+        // Each node evicts its own oldest messages. On a pair, still older ones can survive as copies on the other
+        // disk, so only the capacity of one disk is certain to be free of gaps.
+        let gapless = alone.newest.min(FLOOD_MESSAGES_PER_DISK);
+        assert!(
+            gapless > 3_000 && among_others.newest >= gapless * 3 / 4 && among_others.total >= alone.total * 3 / 4,
+            "among other users: {among_others:?}, alone: {alone:?}"
+        );
     });
 }
 
@@ -334,7 +352,7 @@ fn full_disk_evicts_oldest_messages_of_largest_user() {
 #[ignore = "slow"]
 fn full_destination_trims_oldest_messages_of_largest_user() {
     for_each_seed(8, |seed| {
-        let kept = Flood { max_messages: Some(8_000), payload_bytes: 86, has_other_users: true }.run(seed);
+        let kept = Flood { max_messages: Some(8_000), payload_bytes: 86, has_other_users: true }.run(seed).newest;
         assert!(kept > 3_000, "{kept} messages were kept");
     });
 }
