@@ -151,18 +151,19 @@ pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
     place(hub, state);
     // On such a disk, a copy may evict a message that has no other copy. Only a connected client is worth that risk.
     let is_short_of_space = hub.plane.storage().is_some_and(|storage| storage.is_above(COPIES_DISK_PERCENT));
-    let can_hold_nothing = state.is_free()
-        && (is_short_of_space || disk_health(&hub.plane, state.durable.as_deref()) != DiskHealth::Sound);
-    let is_paced = is_short_of_space && !state.is_free();
+    let is_disk_failing = disk_health(&hub.plane, state.durable.as_deref()) != DiskHealth::Sound;
+    let is_offline = state.is_free();
     let Some(replica) = state.replica.as_mut().filter(|one| one.ownership.moving() != Some(Moving::Claiming)) else {
         return Vec::new();
     };
     let was_catching_up = replica.messages.is_catching_up();
-    replica.messages.pace_fetch(is_paced);
+    replica.messages.pace_fetch(is_short_of_space && !is_offline);
     let mut reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
     let has_caught_up = was_catching_up && !replica.messages.is_catching_up();
-    if can_hold_nothing {
+    if is_offline && is_disk_failing {
         replica.messages.cancel_fetch(&mut reports);
+    } else if is_offline && is_short_of_space {
+        replica.messages.decline_fetch(&mut reports);
     }
     // Messages that came and went without a write do not justify one now.
     let must_write = state.durable.as_mut().is_some_and(|durable| durable.take_has_stored_gone());

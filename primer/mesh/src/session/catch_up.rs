@@ -29,6 +29,8 @@ pub(super) struct CatchUp {
     asked: BTreeSet<NodeId>,
     /// Missing messages by the node that holds them.
     sources: BTreeMap<NodeId, MessageIdSet>,
+    /// True if a node has reported its messages since [`take_newest_reported`](Self::take_newest_reported).
+    has_new_reports: bool,
     /// Node that is sending messages, and the number of missing messages at the request.
     fetching: Option<(NodeId, u64)>,
     /// Number of pages in a row that have brought nothing.
@@ -123,10 +125,12 @@ impl CatchUp {
         match *purpose {
             Purpose::Answer(round) if round == self.round && self.asked.remove(&from) => {
                 self.sources.insert(from, held.without(seen));
+                self.has_new_reports = true;
             }
             Purpose::Offer => {
                 self.sources.insert(from, held.without(seen));
                 self.offerers.insert(from);
+                self.has_new_reports = true;
             }
             Purpose::Fetched => {
                 let Some((_, before)) = self.fetching.take_if(|(node, _)| *node == from) else { return };
@@ -178,6 +182,11 @@ impl CatchUp {
         Step::Wait
     }
 
+    /// Returns true if the next step is a fetch that has to wait for the client.
+    pub(super) fn awaits_client(&self) -> bool {
+        self.is_paused && !self.is_asking() && self.fetching.is_none() && !self.sources.is_empty()
+    }
+
     /// Returns true until all nodes have answered.
     pub(super) fn is_asking(&self) -> bool {
         self.must_ask || !self.asked.is_empty()
@@ -188,8 +197,16 @@ impl CatchUp {
         &self.gaps
     }
 
-    /// Returns the newest message of each writer that other nodes have reported.
-    pub(super) fn newest_reported(&self) -> Vec<MessageId> {
+    /// Returns true if the message is searched for, and a node has it.
+    pub(super) fn will_fetch(&self, message_id: MessageId) -> bool {
+        self.gaps.contains(message_id) && self.sources.values().any(|held| held.contains(message_id))
+    }
+
+    /// Returns the newest message of each writer that other nodes have reported; none if there is no new report.
+    pub(super) fn take_newest_reported(&mut self) -> Vec<MessageId> {
+        if !std::mem::take(&mut self.has_new_reports) {
+            return Vec::new();
+        }
         let mut newest = BTreeMap::new();
         for (first, last) in self.sources.values().flat_map(MessageIdSet::runs) {
             let known = newest.entry(first.writer).or_insert(first);

@@ -85,6 +85,20 @@ impl Gaps {
         missing
     }
 
+    /// Returns the oldest of the messages that [`before`](Self::before) would return, without visiting the others.
+    pub(super) fn first_before(&self, message_id: MessageId, seen: &MessageIdSet) -> Option<MessageId> {
+        let mut next = self.clear_up_to.get(&message_id.writer).copied().unwrap_or(0).checked_add(1)?;
+        while next < message_id.number {
+            let candidate = message_id.with(next);
+            let end_of_run = |set: &MessageIdSet| set.run_up_to(candidate).map(|(_, last)| last);
+            match end_of_run(seen).max(end_of_run(&self.given_up)).filter(|last| *last >= next) {
+                Some(last) => next = last.checked_add(1)?,
+                None => return Some(candidate),
+            }
+        }
+        None
+    }
+
     /// Returns the messages that a search may find now.
     pub(super) fn searchable(&self, missing: &MessageIdSet) -> MessageIdSet {
         missing.without(&self.cut_off)

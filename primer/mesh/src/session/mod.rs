@@ -405,6 +405,13 @@ impl SessionReplica {
         }
     }
 
+    /// Like [`cancel_fetch`](Self::cancel_fetch), for a host that is short of space but still accepts new messages.
+    /// These don't start another catch-up each.
+    pub fn decline_fetch(&mut self, reports: &mut Vec<(NodeId, Report)>) {
+        self.is_new_holder &= reports.iter().all(|(_, report)| report.purpose != Purpose::Fetch);
+        self.cancel_fetch(reports);
+    }
+
     /// Returns a report of progress for each node with messages, even if no further message is done.
     pub fn progress(&mut self, view: &View) -> Vec<(NodeId, Report)> {
         let mut report = Report::empty(Purpose::Progress);
@@ -580,10 +587,13 @@ impl SessionReplica {
 
     fn poll_catch_up(&mut self, now_ms: u64, view: &View, out: &mut Vec<(NodeId, Report)>) {
         let Some(catch_up) = self.catch_up.as_mut().filter(|catch_up| !catch_up.is_suspended()) else { return };
+        if catch_up.awaits_client() {
+            return;
+        }
         self.rounds = self.rounds.wrapping_add(1);
         if catch_up.has_client_waited && !catch_up.is_asking() {
             // One search also settles the gaps in the pages that are still to come.
-            for newest in catch_up.newest_reported() {
+            for newest in catch_up.take_newest_reported() {
                 let missing = self.gaps.before(newest, &self.seen);
                 let unavailable = catch_up.unavailable(self.gaps.searchable(&missing));
                 if !unavailable.is_empty() {
@@ -736,6 +746,12 @@ impl SessionReplica {
     pub fn next_to_send(&mut self, now_ms: u64, first_from: impl Fn(u64) -> Option<u64>) -> Option<u64> {
         let with_message_id = |from| first_from(from).map(|position| (position, self.held.get(position)));
         let next = self.order.next(self.catch_up.is_some(), with_message_id, |message_id| {
+            // This runs for each fetched message, so it must not visit all the gaps of a long backlog.
+            if let Some(catch_up) = &self.catch_up
+                && self.gaps.first_before(message_id, &self.seen).is_some_and(|first| catch_up.will_fetch(first))
+            {
+                return true;
+            }
             let missing = self.gaps.before(message_id, &self.seen);
             let mut unsearched = self.gaps.searchable(&missing);
             if let Some(catch_up) = &self.catch_up {
