@@ -1,10 +1,10 @@
-# An image with the statically linked program and its licences. The build context is the directory of these:
+# Image with the statically linked binary and its licenses. Use the directory that contains them as the build context:
 #
 #   docker build -f packaging/Dockerfile -t primer target/package/static-amd64
 #
-# docs/guides/packages.md shows how to build the program and run the image.
+# See docs/guides/packages.md for how to build the binary and run the image.
 
-# There is no mkdir or chown here, and the owner of a new WORKDIR depends on the builder. COPY --chown does not.
+# `scratch` has no mkdir or chown, and WORKDIR ownership varies by builder, so directories are set up with COPY --chown.
 FROM scratch AS skeleton
 WORKDIR /skeleton/run/primer
 WORKDIR /skeleton/data
@@ -17,7 +17,7 @@ COPY --from=skeleton --chown=10001:10001 /skeleton/ /
 COPY primer /usr/local/bin/primer
 COPY LICENSE-APACHE LICENSE-MIT THIRD-PARTY-LICENSES /usr/share/doc/primer/
 ENV PATH=/usr/local/bin PRIMER_DATA=/data
-# Commands in the container use this socket, and need no password.
+# CLI commands run inside the container use this socket and need no password.
 ENV PRIMER_LISTENERS__UNIX__OPERATORS__BIND=/run/primer/primer.sock PRIMER_LISTENERS__UNIX__OPERATORS__OPERATORS=true
 USER 10001:10001
 WORKDIR /data

@@ -18,6 +18,7 @@ use primer_broker::{
     cluster::host_name,
 };
 use primer_core::recent_map::RecentMap;
+use primer_diagnostic::Diagnostic;
 use primer_dial::Server;
 use primer_mqtt::Version;
 use serde::{Serialize, de::DeserializeOwned};
@@ -44,8 +45,8 @@ const LOST: &str = "lost";
 
 /// Function that opens a byte stream to a server.
 pub type Dialer = Arc<dyn Fn(Server) -> Dialing + Send + Sync>;
-/// Attempt of a [`Dialer`]. The error is a sentence for the operator.
-pub type Dialing = Pin<Box<dyn Future<Output = Result<primer_dial::Link, String>> + Send>>;
+/// Attempt of a [`Dialer`]. The error is shown to the operator.
+pub type Dialing = Pin<Box<dyn Future<Output = Result<primer_dial::Link, Diagnostic>> + Send>>;
 
 /// Instruction for the connections of a bridge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,6 +125,11 @@ pub(crate) fn pause_after(topics: usize) -> Option<Duration> {
     (topics >= REPLAY_SMALL_MAX).then_some(pause.min(REPLAY_PAUSE_MAX))
 }
 
+/// Formats a diagnostic for a status field, which has no separate place for a hint.
+pub(crate) fn with_inline_hint(Diagnostic { message, hint }: &Diagnostic) -> String {
+    hint.as_ref().map_or_else(|| message.clone(), |hint| format!("{message} (hint: {hint})"))
+}
+
 impl Bridge {
     pub(crate) fn new(name: &str, broker: &Bridging, orders: Orders, dialer: Dialer, changed: Arc<Notify>) -> Self {
         Self {
@@ -144,6 +150,11 @@ impl Bridge {
             has_sibling: AtomicBool::new(false),
             changed,
         }
+    }
+
+    /// Returns the span for the bridge's tasks. It has no parent, because a client's command may start the task.
+    pub(crate) fn span(&self) -> tracing::Span {
+        tracing::error_span!(parent: None, "bridge", bridge = self.name)
     }
 
     /// Returns the client identifier of a connection. The nodes of a cluster share the default.
@@ -226,7 +237,7 @@ impl Bridge {
         if self.recall::<T>(part) != *value {
             let json = serde_json::to_vec(value).ok().filter(|_| *value != T::default());
             if let Err(error) = self.table().set(&self.key(part), json.as_deref()) {
-                tracing::warn!("Bridge {}: cannot store its {part}: {error}", self.name);
+                tracing::warn!(bridge = self.name, part, %error, "failed to store bridge state");
             }
         }
     }

@@ -98,9 +98,9 @@ impl Cloud {
         // The prefixes of Basic Ingest and of shadows do not count.
         let is_deep = !topic.starts_with("$aws/") && topic.matches('/').count() > slashes_max;
         if payload_bytes > payload_bytes_max {
-            Some(format!("{name} takes payloads of {payload_bytes_max} bytes, and this one has {payload_bytes}"))
+            Some(format!("payload of {payload_bytes} bytes exceeds the {name} limit of {payload_bytes_max} bytes"))
         } else if is_deep || topic.len() > topic_bytes_max {
-            Some(format!("{name} takes topics of {topic_bytes_max} bytes with {slashes_max} slashes"))
+            Some(format!("topic exceeds the {name} limit of {topic_bytes_max} bytes or {slashes_max} slashes"))
         } else {
             None
         }

@@ -1,6 +1,8 @@
 //! The table of a bridge to PostgreSQL: its name, and where the value of each column comes from.
 #![cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are checked in every build"))]
 
+use primer_diagnostic::Diagnostic;
+
 use crate::definition::{BridgeDefinition, DefinitionError, require, wrong};
 
 const DEFAULT_TABLE: &str = "messages";
@@ -55,15 +57,19 @@ impl Table {
     pub(crate) fn new(definition: &BridgeDefinition) -> Result<Self, DefinitionError> {
         let parts: Vec<&str> = definition.table.as_deref().unwrap_or(DEFAULT_TABLE).split('.').collect();
         let is_valid = parts.len() <= 2 && parts.iter().all(|part| is_name(part));
-        require(is_valid, "table", format!("it is TABLE or SCHEMA.TABLE, each of 1 to {NAME_BYTES_MAX} bytes"))?;
+        require(
+            is_valid,
+            "table",
+            format!("must be TABLE or SCHEMA.TABLE, with names of 1 to {NAME_BYTES_MAX} bytes"),
+        )?;
         let sql_name = parts.into_iter().map(quoted).collect::<Vec<_>>().join(".");
 
         let given = definition.columns.iter().map(|(name, text)| (name.as_str(), text.as_str()));
         let usual = DEFAULT_COLUMNS.into_iter().filter(|_| definition.columns.is_empty());
         let mut columns = given.chain(usual).map(Column::new).collect::<Result<Vec<_>, _>>()?;
         if definition.upsert_key.is_empty() && columns.iter().all(|column| column.source != Source::Id) {
-            let why =
-                "`id` is for the identifier of the message: give that another column, such as message_id = \"id\"";
+            let why = Diagnostic::new("column \"id\" is reserved for the message ID")
+                .with_hint("store the message ID in another column, such as `message_id = \"id\"`");
             require(!definition.columns.contains_key("id"), "columns", why)?;
             columns.push(Column::new(("id", "id"))?);
         }
@@ -71,7 +77,7 @@ impl Table {
 
         let index_of = |name: &String| {
             let index = columns.iter().position(|column| column.name == *name);
-            index.ok_or_else(|| wrong("upsert_key", format!("{name:?} is not one of the `columns`")))
+            index.ok_or_else(|| wrong("upsert_key", format!("column {name:?} is not listed in `columns`")))
         };
         let upsert_key = definition.upsert_key.iter().map(index_of).collect::<Result<_, _>>()?;
         Ok(Self { sql_name, columns, upsert_key })
@@ -86,18 +92,19 @@ impl Table {
 
 impl Column {
     fn new((name, text): (&str, &str)) -> Result<Self, DefinitionError> {
-        let fault = |why: &str| wrong("columns", format!("{name} = {text:?}: {why}"));
+        let fault = |why: Diagnostic| wrong("columns", why.context(format!("{name} = {text:?}")));
         if !is_name(name) {
-            return Err(fault(&format!("the name of a column has 1 to {NAME_BYTES_MAX} bytes")));
+            return Err(fault(format!("column name must be 1 to {NAME_BYTES_MAX} bytes long").into()));
         }
         let (source, sql_type) = text.split_once("::").map_or((text, None), |(source, rest)| (source, Some(rest)));
-        let sources = "the sources are id, time, topic, topic.LEVEL from 1, payload, text, binary, json, json.FIELD, \
-                       client_id, qos, retain and property.NAME";
-        let source = Source::parse(source.trim()).ok_or_else(|| fault(sources))?;
+        let sources = "valid sources are id, time, topic, topic.LEVEL (starting at 1), payload, text, binary, json, \
+                       json.FIELD, client_id, qos, retain and property.NAME";
+        let source =
+            Source::parse(source.trim()).ok_or_else(|| fault(Diagnostic::new("unknown source").with_hint(sources)))?;
         let sql_type = sql_type.unwrap_or_else(|| source.usual_type()).trim().to_ascii_lowercase();
         let is_of_type = |c: char| c.is_ascii_alphanumeric() || " _.,()[]".contains(c);
         if sql_type.is_empty() || !sql_type.chars().all(is_of_type) {
-            return Err(fault("a type of PostgreSQL follows `::`, such as double precision"));
+            return Err(fault("`::` must be followed by a PostgreSQL type, such as `double precision`".into()));
         }
         Ok(Self { name: name.to_owned(), source, sql_type })
     }

@@ -51,9 +51,9 @@ primer::internal::requests! {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateBridge {
-    /// Name.
+    /// Name of the bridge.
     pub name: String,
-    /// Keys as in the guide "Bridges".
+    /// Bridge settings, as described in the "Bridges" guide.
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Value>))]
     pub definition: Map<String, Value>,
 }
@@ -63,24 +63,25 @@ pub struct CreateBridge {
 pub struct BridgeList {
     /// Bridges, sorted by name.
     pub bridges: Vec<BridgeStatus>,
-    /// Messages that were dropped as repetitions, by reason.
+    /// Number of messages dropped as duplicates, by reason.
     pub repeats: BTreeMap<String, u64>,
-    /// Nodes that have not answered, and so do not count.
+    /// Nodes that did not respond and are not included in the statistics.
     #[serde(default)]
     pub missing: Vec<String>,
 }
 
-/// Bridge with its definition. After a change, the figures are those of the node that is asked.
+/// A bridge and its definition. In the response to a change, the statistics cover only the responding node.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BridgeDetails {
-    /// State and figures.
+    /// State and statistics.
     #[serde(flatten)]
     pub status: BridgeStatus,
-    /// Keys without a default value, with `***` for each secret. Only administrators get more than `out` and `in`.
+    /// Settings that differ from their defaults, with secrets shown as `***`. Only administrators see settings other
+    /// than `out` and `in`.
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, Value>))]
     pub definition: Map<String, Value>,
-    /// Nodes that have not answered, and so do not count.
+    /// Nodes that did not respond and are not included in the statistics.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub missing: Vec<String>,
@@ -97,23 +98,23 @@ pub struct WithBridge<T> {
     pub bridge: BridgeDetails,
 }
 
-/// Outcome of a retry.
+/// Result of a retry.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BridgeRetried {
-    /// Number of dead letters that are back in the outbox.
+    /// Number of dead letters moved back to the outbox.
     pub moved: usize,
 }
 
-/// Outcome of a sync.
+/// Result of a sync.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BridgeSynced {
-    /// Number of retained messages that were put into the outbox.
+    /// Number of retained messages added to the outbox.
     pub queued: usize,
 }
 
-/// Outcome of a trial connection.
+/// Result of a connection test.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BridgeTrial {

@@ -6,11 +6,12 @@ use std::{
     time::Duration,
 };
 
+use primer_diagnostic::Diagnostic;
 use primer_dial::Server;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    bridge::Bridge,
+    bridge::{Bridge, with_inline_hint},
     endpoint::Remote,
     handshake::{self, Caller},
     plan::Plan,
@@ -28,34 +29,28 @@ pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
         let mut texts = Vec::new();
         let until = Instant::now() + TIMEOUT / plan.endpoints.len() as u32;
         let tried = timeout_at(until, try_one(bridge, &plan, address, &mut texts)).await;
-        let fault = tried.unwrap_or_else(|_| Err("no answer in time".to_owned())).err();
-        let all = texts.into_iter().map(|text| (true, text)).chain(fault.map(|text| (false, text)));
+        let fault = tried.unwrap_or_else(|_| Err("timed out".into())).err();
+        let all =
+            texts.into_iter().map(|text| (true, text)).chain(fault.map(|error| (false, with_inline_hint(&error))));
         steps.extend(all.map(|(is_fine, text)| TrialStep { address: endpoint.shown.clone(), is_fine, text }));
     }
     steps
 }
 
-async fn try_one(bridge: &Bridge, plan: &Arc<Plan>, address: usize, steps: &mut Vec<String>) -> Result<(), String> {
+async fn try_one(bridge: &Bridge, plan: &Arc<Plan>, address: usize, steps: &mut Vec<String>) -> Result<(), Diagnostic> {
     let endpoint = &plan.endpoints[address];
     if handshake::password(plan).await?.is_some() {
-        steps.push("the password is at hand".to_owned());
+        steps.push("password loaded".to_owned());
     }
     let whole = &endpoint.server;
     let tcp = Server { websocket: false, tls: primer_dial::Tls { is_off: true, ..whole.tls.clone() }, ..whole.clone() };
     let layers = [
-        Some((
-            tcp,
-            if whole.proxy.is_some() {
-                "the proxy opens a connection"
-            } else {
-                "the name is known, and the port answers"
-            },
-        )),
+        Some((tcp, if whole.proxy.is_some() { "connected through the proxy" } else { "TCP connection established" })),
         // PostgreSQL begins TLS inside its own protocol.
         (whole.is_tls() && !matches!(endpoint.remote, Remote::Postgres(_))).then(|| {
-            (Server { websocket: false, ..whole.clone() }, "TLS works, and the remote's certificate is trusted")
+            (Server { websocket: false, ..whole.clone() }, "TLS handshake completed and certificate verified")
         }),
-        whole.websocket.then(|| (whole.clone(), "the remote speaks WebSocket")),
+        whole.websocket.then(|| (whole.clone(), "WebSocket handshake completed")),
     ];
     for (server, text) in layers.into_iter().flatten() {
         let begun = Instant::now();
@@ -65,15 +60,15 @@ async fn try_one(bridge: &Bridge, plan: &Arc<Plan>, address: usize, steps: &mut 
     let text = match endpoint.remote {
         Remote::Broker => return try_broker(bridge, plan, address, steps).await,
         Remote::Http { .. } => return Ok(()),
-        Remote::Postgres(_) => "the database accepts the login, and the table takes rows",
-        Remote::Kafka { .. } => "Kafka accepts the connection, and names its brokers",
+        Remote::Postgres(_) => "logged in to the database and verified that the table is writable",
+        Remote::Kafka { .. } => "connected to Kafka and fetched the broker list",
     };
     Target { plan: Arc::clone(plan), address, dialer: Arc::clone(&bridge.dialer), patience: TIMEOUT }.open().await?;
     steps.push(text.to_owned());
     Ok(())
 }
 
-async fn try_broker(bridge: &Bridge, plan: &Plan, address: usize, steps: &mut Vec<String>) -> Result<(), String> {
+async fn try_broker(bridge: &Bridge, plan: &Plan, address: usize, steps: &mut Vec<String>) -> Result<(), Diagnostic> {
     let endpoint = &plan.endpoints[address];
     let live = bridge
         .links
@@ -89,12 +84,12 @@ async fn try_broker(bridge: &Bridge, plan: &Plan, address: usize, steps: &mut Ve
         if is_in_use { (format!("{own}-test"), false) } else { (own, plan.keeps_session(true)) };
     let problems: Vec<String> = live.iter().flat_map(|link| link.problems.values().cloned()).collect();
     steps.push(match live {
-        Some(link) => format!("the bridge is connected: {}", link.terms),
+        Some(link) => format!("bridge is already connected: {}", link.terms),
         None => {
             let opened = Caller { bridge, plan, endpoint, client_id: &client_id, keeps_session, has_will: false }
                 .connect(None)
                 .await?;
-            let text = format!("the remote accepts {client_id:?}: {}", opened.terms);
+            let text = format!("connected as {client_id:?}: {}", opened.terms);
             if keeps_session {
                 // The bridge's own connection will find this session.
                 bridge.note_session(!opened.terms.is_resumed, false);
@@ -104,6 +99,6 @@ async fn try_broker(bridge: &Bridge, plan: &Plan, address: usize, steps: &mut Ve
         }
     });
     let rate = plan.definition.rate.or(endpoint.cloud.rate);
-    steps.extend(rate.map(|rate| format!("the bridge sends {rate} messages a second at most")));
-    if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
+    steps.extend(rate.map(|rate| format!("rate limited to {rate} messages per second")));
+    if problems.is_empty() { Ok(()) } else { Err(problems.join("; ").into()) }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use primer_broker::cluster::is_host;
+use primer_diagnostic::Diagnostic;
 use primer_dial::{
     Server, Tls,
     url::{self, Url},
@@ -79,11 +80,11 @@ impl Endpoint {
             proxy: definition.proxy.as_deref().map(proxy).transpose()?,
             tls: tls(definition)?,
             patience: Some((definition.ack_timeout.0 / 3).max(Duration::from_secs(2))),
-            dead_after: definition.dead_after.map(|time| time.0),
+            tcp_user_timeout: definition.tcp_user_timeout.map(|time| time.0),
             ..Server::default()
         };
         let remote = read_address(address, definition, &mut server);
-        let remote = remote.map_err(|why| wrong("address", format!("{shown}: {why}")))?;
+        let remote = remote.map_err(|why| wrong("address", why.context(&shown)))?;
         let cloud = if matches!(remote, Remote::Broker) { Cloud::of(server.host()) } else { Cloud::NONE };
         if cloud == Cloud::AWS && server.port() == 443 && !server.websocket {
             server.tls.alpn.get_or_insert_with(|| "x-amzn-mqtt-ca".to_owned());
@@ -95,7 +96,7 @@ impl Endpoint {
 }
 
 /// Puts the parts of a URL into `server`, and returns the remote.
-fn read_address(address: &str, definition: &BridgeDefinition, server: &mut Server) -> Result<Remote, String> {
+fn read_address(address: &str, definition: &BridgeDefinition, server: &mut Server) -> Result<Remote, Diagnostic> {
     // A `?` in a password is no query, and must not make the password show as a port in an error.
     let with_query =
         address.rsplit_once('?').filter(|(_, query)| address.starts_with("postgres") && !query.contains('@'));
@@ -109,12 +110,12 @@ fn read_address(address: &str, definition: &BridgeDefinition, server: &mut Serve
         "postgres" | "postgresql" if cfg!(feature = "postgres") => (true, 5432),
         "kafka" if cfg!(feature = "kafka") => (false, 9092),
         "kafkas" if cfg!(feature = "kafka") => (true, 9093),
-        "postgres" | "postgresql" => return Err("this program was built without the feature `postgres`".to_owned()),
-        "kafka" | "kafkas" => return Err("this program was built without the feature `kafka`".to_owned()),
-        _ => return Err("the schemes are mqtt, mqtts, ws, wss, http, https, postgres, kafka and kafkas".to_owned()),
+        "postgres" | "postgresql" => return Err("this binary was built without the `postgres` feature".into()),
+        "kafka" | "kafkas" => return Err("this binary was built without the `kafka` feature".into()),
+        _ => return Err("scheme must be mqtt, mqtts, ws, wss, http, https, postgres, kafka or kafkas".into()),
     };
     if !url.host.contains(':') && !is_host(&url.host) {
-        return Err("it names no valid host".to_owned());
+        return Err("invalid hostname".into());
     }
     server.host = Some(url.host.clone());
     server.port = Some(url.port.unwrap_or(port));
@@ -123,18 +124,19 @@ fn read_address(address: &str, definition: &BridgeDefinition, server: &mut Serve
         return database(&url, query, definition, &mut server.tls).map(Remote::Postgres);
     }
     if url.username.is_some() {
-        return Err("give the login with `username` and `password` (in a command, --remote-username)".to_owned());
+        return Err(Diagnostic::new("URL must not contain credentials")
+            .with_hint("set `username` and `password`, or pass `--remote-username` and `--remote-password`"));
     }
     if has_certificates(&server.tls) && !is_tls {
-        let why = "the bridge has certificates, and this scheme has no TLS: write mqtts, wss, https or kafkas";
-        return Err(why.to_owned());
+        return Err(Diagnostic::new("certificates are configured, but the URL scheme does not use TLS")
+            .with_hint("use mqtts, wss, https or kafkas"));
     }
     if url.scheme.starts_with("kafka") {
         return kafka_topic(url.path).map(|topic| Remote::Kafka { topic });
     }
     let path = url.path.map(|path| format!("/{path}"));
     if path.as_ref().is_some_and(|path| path.parse::<hyper::Uri>().is_err()) {
-        return Err("its path has characters that need percent-encoding".to_owned());
+        return Err("URL path contains characters that must be percent-encoded".into());
     }
     if url.scheme.starts_with("http") {
         return Ok(Remote::Http { target: path.unwrap_or_else(|| "/".to_owned()) });
@@ -152,10 +154,10 @@ pub(crate) const fn is_kafka_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-')
 }
 
-fn kafka_topic(path: Option<String>) -> Result<Option<String>, String> {
+fn kafka_topic(path: Option<String>) -> Result<Option<String>, Diagnostic> {
     match path.filter(|topic| !topic.is_empty()) {
         Some(topic) if topic.len() > KAFKA_TOPIC_CHARS_MAX || !topic.chars().all(is_kafka_char) => {
-            Err(format!("a topic of Kafka has up to {KAFKA_TOPIC_CHARS_MAX} letters, digits, -, _ and ."))
+            Err(format!("Kafka topic must be at most {KAFKA_TOPIC_CHARS_MAX} letters, digits, `-`, `_` or `.`").into())
         }
         topic => Ok(topic),
     }
@@ -163,24 +165,30 @@ fn kafka_topic(path: Option<String>) -> Result<Option<String>, String> {
 
 /// Reads the login and the name of a database, and applies `sslmode` as libpq does. One default is stricter: a bridge
 /// that names whom it trusts checks the server in full.
-fn database(url: &Url, query: &str, definition: &BridgeDefinition, tls: &mut Tls) -> Result<Database, String> {
+fn database(url: &Url, query: &str, definition: &BridgeDefinition, tls: &mut Tls) -> Result<Database, Diagnostic> {
     let has_authorities = definition.cafile.is_some() || definition.capath.is_some() || definition.tls_use_os_certs;
     let mut mode = if has_authorities { "verify-full" } else { "prefer" };
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let advice = "the only parameter is sslmode; certificates are the keys cafile, certfile and keyfile";
-        mode = pair.strip_prefix("sslmode=").ok_or(advice)?;
+        mode = pair.strip_prefix("sslmode=").ok_or_else(|| {
+            Diagnostic::new("`sslmode` is the only supported URL parameter")
+                .with_hint("configure certificates with `cafile`, `certfile` and `keyfile`")
+        })?;
     }
     match mode {
-        "disable" if has_certificates(tls) => return Err("the bridge has certificates, and TLS is disabled".to_owned()),
+        "disable" if has_certificates(tls) => {
+            return Err("certificates are configured, but `sslmode` disables TLS".into());
+        }
         "disable" => tls.is_off = true,
         "allow" | "prefer" | "require" if !has_authorities => tls.is_unverified = true,
         "allow" | "prefer" | "require" | "verify-ca" => tls.insecure = true,
         "verify-full" => {}
-        _ => return Err("sslmode is disable, prefer, require, verify-ca or verify-full".to_owned()),
+        _ => return Err("`sslmode` must be disable, prefer, require, verify-ca or verify-full".into()),
     }
     let decoded = |text: &String| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let username = definition.username.clone().or_else(|| url.username.as_ref().map(decoded));
-    let username = username.ok_or("it names no user: write postgres://USER@HOST/DATABASE, or give `username`")?;
+    let username = username.ok_or_else(|| {
+        Diagnostic::new("missing username").with_hint("use postgres://USER@HOST/DATABASE, or set `username`")
+    })?;
     Ok(Database {
         name: url.path.as_ref().filter(|name| !name.is_empty()).map_or_else(|| username.clone(), decoded),
         username,
@@ -190,14 +198,16 @@ fn database(url: &Url, query: &str, definition: &BridgeDefinition, tls: &mut Tls
 }
 
 /// Parses a URL. The error never quotes a password.
-fn parse_url(text: &str) -> Result<Url, String> {
-    let advice = "it is no valid URL; percent-encode /, ? and @ in a password";
-    url::parse(text).map_err(|why| if text.contains('@') { advice.to_owned() } else { why })
+fn parse_url(text: &str) -> Result<Url, Diagnostic> {
+    url::parse(text).map_err(|why| match text.contains('@') {
+        true => Diagnostic::new("invalid URL").with_hint("percent-encode any `/`, `?` or `@` in the password"),
+        false => why.into(),
+    })
 }
 
 fn proxy(text: &str) -> Result<Url, DefinitionError> {
     let url = parse_url(text).map_err(|why| wrong("proxy", why))?;
-    require(matches!(&*url.scheme, "http" | "socks5" | "socks5h"), "proxy", "the schemes are http and socks5h")?;
+    require(matches!(&*url.scheme, "http" | "socks5" | "socks5h"), "proxy", "scheme must be http or socks5h")?;
     Ok(url)
 }
 
@@ -205,7 +215,7 @@ fn tls(definition: &BridgeDefinition) -> Result<Tls, DefinitionError> {
     let version = match definition.tls_version.as_deref().map(|text| text.trim_start_matches("tlsv")) {
         None | Some("1.2") => None,
         Some("1.3") => Some(13),
-        Some(_) => return Err(wrong("tls_version", "it is \"1.2\" or \"1.3\"")),
+        Some(_) => return Err(wrong("tls_version", "must be \"1.2\" or \"1.3\"")),
     };
     Ok(Tls {
         cafile: definition.cafile.clone(),

@@ -2,8 +2,12 @@
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 
-use primer::internal::frontend::{CommandError, Router, stored};
-use primer_broker::diagnostics::model::Finding;
+use primer::internal::{
+    frontend::{CommandError, Router, stored},
+    system::spawn_blocking,
+};
+use primer_broker::diagnostics::{expiry::Expiry, model::Finding};
+use primer_diagnostic::Diagnostic;
 use serde_json::{Map, Value};
 
 use crate::{
@@ -45,7 +49,28 @@ async fn list(registry: Arc<Registry>, request: ListBridges) -> Result<BridgeLis
 }
 
 async fn list_alarms(registry: Arc<Registry>, _: ListAlarms) -> Result<Vec<Finding>, CommandError> {
-    Ok(registry.statuses(|_| true).await.iter().flat_map(stats::alarms).collect())
+    let mut alarms: Vec<Finding> = registry.statuses(|_| true).await.iter().flat_map(stats::alarms).collect();
+    alarms.extend(certificate_alarms(&registry).await);
+    Ok(alarms)
+}
+
+/// Reads the certificate files each time, as a bridge does whenever it connects.
+async fn certificate_alarms(registry: &Registry) -> Vec<Finding> {
+    let mut files = Vec::new();
+    for (name, running) in &registry.state.lock().running {
+        let BridgeDefinition { certfile, cafile, .. } = &running.supervisor.orders().plan.definition;
+        if certfile.is_some() || cafile.is_some() {
+            files.push((name.clone(), certfile.clone(), cafile.clone()));
+        }
+    }
+    let mut alarms = Vec::new();
+    for (name, certfile, cafile) in files {
+        let expiries = spawn_blocking(move || Expiry::of_files(certfile.as_deref(), cafile.as_deref())).await;
+        let now_unix_ms = registry.node().backend().clock().unix_ms();
+        let raised = expiries.iter().flatten().filter_map(|it| it.alarm(&format!("bridge {name:?}"), now_unix_ms));
+        alarms.extend(raised.map(|alarm| Finding { bridge: Some(name.clone()), ..alarm }));
+    }
+    alarms
 }
 
 async fn get(registry: Arc<Registry>, GetBridge { name, node }: GetBridge) -> Result<BridgeDetails, CommandError> {
@@ -83,8 +108,10 @@ async fn pause(registry: Arc<Registry>, PauseBridge { name }: PauseBridge) -> Re
 
 async fn resume(registry: Arc<Registry>, ResumeBridge { name }: ResumeBridge) -> Result<BridgeDetails, CommandError> {
     if registry.state.lock().running.get(&name).is_some_and(|one| one.supervisor.lacks_secrets) {
-        let why = format!("a dump has left out the secrets of this bridge: `primer bridge update {name}` sets them");
-        return Err(why.into());
+        return Err(CommandError::invalid(format!(
+            "cannot resume bridge {name:?}: it was restored from a dump without its secrets"
+        ))
+        .with_hint(format!("set the secrets again with `primer bridge update {name}`")));
     }
     find(&registry, &name)?.remember(PAUSED, &false);
     release(&registry, &name)?;
@@ -116,12 +143,12 @@ async fn test(registry: Arc<Registry>, TestBridge { name }: TestBridge) -> Resul
 }
 
 fn unknown(name: &str) -> CommandError {
-    CommandError::not_found(format!("there is no bridge {name:?}: `primer bridge ls` lists them"))
+    CommandError::not_found(format!("bridge {name:?} not found")).with_hint("run `primer bridge ls` to list bridges")
 }
 
-fn refuse_configured(is_configured: bool, name: &str) -> Result<(), String> {
-    let why =
-        format!("the bridge {name:?} is in the configuration: change [bridges.{name}] there, and reload (SIGHUP)");
+fn refuse_configured(is_configured: bool, name: &str) -> Result<(), Diagnostic> {
+    let why = Diagnostic::new(format!("bridge {name:?} is defined in the configuration file"))
+        .with_hint(format!("edit [bridges.{name}] in the file, then run `primer reload`"));
     if is_configured { Err(why) } else { Ok(()) }
 }
 
@@ -130,7 +157,7 @@ fn find(registry: &Registry, name: &str) -> Result<Arc<Bridge>, CommandError> {
 }
 
 /// Lets a bridge connect that comes from a dump.
-fn release(registry: &Registry, name: &str) -> Result<(), String> {
+fn release(registry: &Registry, name: &str) -> Result<(), Diagnostic> {
     primer_broker::restore_hold::release_bridge(registry.node(), name).map_err(|error| error.to_string())?;
     registry.tick(&mut registry.state.lock());
     Ok(())
@@ -164,7 +191,7 @@ fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: 
     if present.is_none() && !is_new {
         return Err(unknown(name));
     } else if present.is_none() && state.running.len() >= BRIDGES_MAX {
-        return Err(format!("a broker has {BRIDGES_MAX} bridges at most").into());
+        return Err(format!("bridge limit reached ({BRIDGES_MAX})").into());
     }
     let mut keys = present.as_ref().filter(|_| !is_new).map(BridgeDefinition::to_keys).unwrap_or_default();
     let shown = present.as_ref().map(|present| present.without_secrets().to_keys()).unwrap_or_default();
@@ -174,10 +201,8 @@ fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: 
         } else if is_new || shown.get(&key) != Some(&value) {
             // The output of `getBridge` can be sent back: a hidden secret stays as it is.
             if value.to_string().contains(&format!("{HIDDEN}\"")) {
-                return Err(format!(
-                    "{key}: {HIDDEN} stands for a hidden secret; give the whole value with its secrets"
-                )
-                .into());
+                return Err(CommandError::invalid(format!("{key}: value contains the redaction placeholder {HIDDEN}"))
+                    .with_hint("provide the complete value, including its secrets"));
             }
             let one = Map::from_iter([(key.clone(), value.clone())]);
             serde_json::from_value::<BridgeDefinition>(one.into()).map_err(|error| format!("{key}: {error}"))?;
@@ -185,21 +210,22 @@ fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: 
         }
     }
     let mut definition: BridgeDefinition = serde_json::from_value(keys.into()).map_err(|error| error.to_string())?;
-    definition.check(name).map_err(|error| error.to_string())?;
+    definition.check(name).map_err(CommandError::invalid)?;
     if let Some(why) = definition.conflict_with_twins().filter(|_| registry.around.broker.has_twins()) {
         return Err(why.into());
     }
     for (key, file) in definition.files_mut() {
         if file.is_relative() {
-            return Err(format!("{key}: give the whole path of {} at the broker's machine", file.display()).into());
+            return Err(
+                format!("{key}: must be an absolute path on the broker's machine, got {}", file.display()).into()
+            );
         } else if key == "password_file" && file.extension().is_none_or(|extension| extension != PASSWORD_EXTENSION) {
-            return Err(format!("{key}: in a command, the name of the file ends with .{PASSWORD_EXTENSION}").into());
+            return Err(format!("{key}: file name must end in .{PASSWORD_EXTENSION} when set by a command").into());
         }
     }
     if is_new && present.is_some_and(|present| present != definition) {
-        return Err(CommandError::exists(format!(
-            "the bridge {name:?} exists, with another definition: use `primer bridge update`"
-        )));
+        return Err(CommandError::exists(format!("bridge {name:?} already exists with a different definition"))
+            .with_hint(format!("change it with `primer bridge update {name}`")));
     }
     Ok(registry.define(&mut state, name, Some(&definition))?)
 }
@@ -212,7 +238,9 @@ async fn return_letters(bridge: &Bridge) -> usize {
         if let Some(letters) = bridge.broker.node().find_queue(&format!("$dead/{}", lane.queue.name())) {
             match letters.move_to(Some(&lane.queue), usize::MAX).await {
                 Ok(done) => moved += done.moved,
-                Err(error) => tracing::warn!("Dead letters of a bridge may not have returned: {error}"),
+                Err(error) => {
+                    tracing::warn!(bridge = bridge.name, %error, "failed to move dead letters back to the outbox");
+                }
             }
         }
     }

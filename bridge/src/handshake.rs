@@ -3,6 +3,7 @@
 use std::{fs, io::Read, path::Path, sync::LazyLock, time::Duration};
 
 use primer_broker::bridging::{BrokerName, VIA};
+use primer_diagnostic::{Context, Diagnostic};
 use primer_dial::{Link, Server, deflate, tls};
 use primer_mqtt::{
     ReasonCode, Version,
@@ -82,54 +83,56 @@ pub(crate) struct Caller<'c> {
 
 enum Rebuff {
     /// The remote has refused the version.
-    Version(String),
+    Version(Diagnostic),
     /// The remote has closed the connection or stays silent, as some brokers do for an unknown version.
-    Closed(String),
-    Other(String),
+    Closed(Diagnostic),
+    Other(Diagnostic),
 }
 
 /// Opens a stream.
-pub(crate) async fn dial(server: Server) -> Result<Link, String> {
+pub(crate) async fn dial(server: Server) -> Result<Link, Diagnostic> {
     let config = tls_config(&server).await?;
-    primer_dial::open(&server, config.as_ref()).await.map_err(|error| in_keys(&error.to_string()))
+    primer_dial::open(&server, config.as_ref()).await.map_err(in_keys)
 }
 
 /// Reads the certificates, for each connection anew, so that renewed ones count. Returns `None` without TLS.
-pub(crate) async fn tls_config(server: &Server) -> Result<Option<tls::Config>, String> {
+pub(crate) async fn tls_config(server: &Server) -> Result<Option<tls::Config>, Diagnostic> {
     let server = server.clone();
     let read = primer::internal::system::spawn_blocking(move || tls::config(&server));
-    read.await.map_err(|error| error.to_string())?.map_err(|error| in_keys(&error.to_string()))
+    read.await.map_err(|error| error.to_string())?.map_err(in_keys)
 }
 
 /// Replaces the options of `primer pub` in an error with the keys of a bridge.
-pub(crate) fn in_keys(text: &str) -> String {
+pub(crate) fn in_keys(error: impl Into<Diagnostic>) -> Diagnostic {
     const KEYS: [(&str, &str); 9] = [
-        (". Is it running? -h and -p name another", ""),
-        (" (-h)", ""),
-        (" (--ws-path)", ""),
-        ("-A ", "bind "),
-        ("--cert", "certfile"),
-        ("--key", "keyfile"),
-        ("--tls-alpn", "alpn"),
-        ("--tls-version", "tls_version"),
-        ("with --insecure", "with insecure = true"),
+        (" (`--ws-path`)", ""),
+        ("`--cafile`", "`cafile`"),
+        ("`--capath`", "`capath`"),
+        ("`--ciphers`", "`ciphers`"),
+        ("`--cert`", "`certfile`"),
+        ("`--key`", "`keyfile`"),
+        ("`--tls-alpn`", "`alpn`"),
+        ("`--tls-version`", "`tls_version`"),
+        ("`--insecure`", "`insecure = true`"),
     ];
-    let text = KEYS.iter().fold(text.to_owned(), |text, (option, key)| text.replace(option, key));
-    ["cafile", "capath", "ciphers"].iter().fold(text, |text, key| text.replace(&format!("--{key}"), key))
+    let replace = |text: String| KEYS.iter().fold(text, |text, (option, key)| text.replace(option, key));
+    let Diagnostic { message, hint } = error.into();
+    // A bridge has no counterpart to `-h` and `-p`.
+    Diagnostic { message: replace(message), hint: hint.filter(|hint| !hint.contains("`-h`")).map(replace) }
 }
 
 /// Returns the password of a bridge: from the definition, or freshly read from the file.
-pub(crate) async fn password(plan: &Plan) -> Result<Option<String>, String> {
+pub(crate) async fn password(plan: &Plan) -> Result<Option<String>, Diagnostic> {
     let Some(path) = plan.definition.password_file.clone() else { return Ok(plan.definition.password.clone()) };
     let read = primer::internal::system::spawn_blocking(move || {
-        read_line(&path).map_err(|error| format!("cannot read the password_file {}: {error}", path.display()))
+        read_line(&path).with_context(|| format!("failed to read `password_file` {}", path.display()))
     });
     read.await.map_err(|error| error.to_string())?.map(Some)
 }
 
 fn read_line(path: &Path) -> std::io::Result<String> {
     if !fs::metadata(path)?.is_file() {
-        return Err(std::io::Error::other("it is no regular file"));
+        return Err(std::io::Error::other("not a regular file"));
     }
     let mut text = String::new();
     fs::File::open(path)?.take(GREETING_BYTES_MAX.into()).read_to_string(&mut text)?;
@@ -143,7 +146,7 @@ pub(crate) fn window(plan: &Plan, version: Version) -> u16 {
 
 impl Caller<'_> {
     /// Connects in the first dialect that the remote takes, beginning with `known`, which has worked before.
-    pub(crate) async fn connect(self, known: Option<Dialect>) -> Result<Opened, String> {
+    pub(crate) async fn connect(self, known: Option<Dialect>) -> Result<Opened, Diagnostic> {
         let mut dialects = self.dialects();
         dialects.sort_by_key(|dialect| Some(*dialect) != known);
         let (opened, was_closed) = self.descend(&dialects, known).await?;
@@ -167,8 +170,8 @@ impl Caller<'_> {
     }
 
     /// Tries dialects in turn. The flag is true if a better dialect was left only because the remote had hung up.
-    async fn descend(self, dialects: &[Dialect], known: Option<Dialect>) -> Result<(Opened, bool), String> {
-        let mut last = String::new();
+    async fn descend(self, dialects: &[Dialect], known: Option<Dialect>) -> Result<(Opened, bool), Diagnostic> {
+        let mut last = Diagnostic::new("no MQTT version to try");
         let mut was_closed = false;
         for dialect in dialects {
             match self.greet(*dialect).await {
@@ -188,11 +191,14 @@ impl Caller<'_> {
         let connect = self.connect_packet(dialect).await.map_err(Rebuff::Other)?;
         let mut stream = (self.bridge.dialer)(self.endpoint.server.clone()).await.map_err(Rebuff::Other)?;
         let closed = |error: std::io::Error| {
-            let why = in_keys(&primer_dial::reason(&error));
+            let why = in_keys(primer_dial::reason(&error));
             if error.kind() == std::io::ErrorKind::InvalidData {
                 return Rebuff::Other(why); // an alert of TLS
             }
-            Rebuff::Closed(format!("no CONNACK: {why}. Check the port, the scheme, the login and the remote's policy"))
+            Rebuff::Closed(
+                why.context("no CONNACK received")
+                    .with_hint("check the port, URL scheme and credentials, and the remote's access policy"),
+            )
         };
         let exchange = async {
             stream.write_all(&connect).await.and(stream.flush().await).map_err(closed)?;
@@ -209,12 +215,7 @@ impl Caller<'_> {
             }
         };
         let patience = self.endpoint.server.patience.unwrap_or(primer_dial::CONNECT_TIMEOUT);
-        let silent = |_| {
-            Rebuff::Closed(format!(
-                "the remote accepts the connection, and sends no CONNACK in {} s",
-                patience.as_secs()
-            ))
-        };
+        let silent = |_| Rebuff::Closed(format!("timed out waiting for CONNACK after {}s", patience.as_secs()).into());
         let (terms, rest) = timeout(patience, exchange).await.map_err(silent)??;
         if terms.is_compressed {
             stream = Box::new(deflate::Deflating::new(stream));
@@ -231,7 +232,7 @@ impl Caller<'_> {
         u16::try_from(self.plan.definition.keep_alive.ms().div_ceil(1000)).unwrap_or(most).clamp(least, most)
     }
 
-    async fn connect_packet(self, Dialect { version, is_bridge }: Dialect) -> Result<Vec<u8>, String> {
+    async fn connect_packet(self, Dialect { version, is_bridge }: Dialect) -> Result<Vec<u8>, Diagnostic> {
         let Self { bridge, plan, endpoint: Endpoint { server, cloud, .. }, client_id, keeps_session, has_will } = self;
         let definition = &plan.definition;
         let unix_s = bridge.broker.node().backend().clock().unix_ms() / 1000;
@@ -274,7 +275,7 @@ impl Caller<'_> {
         };
         let mut bytes = Vec::new();
         codec::encode(&Packet::Connect(Box::new(connect)), version, &mut bytes)
-            .map_err(|error| format!("CONNECT: {error}"))?;
+            .map_err(|error| format!("failed to encode CONNECT: {error}"))?;
         Ok(bytes)
     }
 
@@ -282,8 +283,12 @@ impl Caller<'_> {
     fn read_connack(self, input: &[u8], dialect: Dialect) -> Result<Option<(RemoteTerms, usize)>, Rebuff> {
         // A broker without 5.0 answers in its own version.
         let version = if matches!(input, [0x20, 2, _, 1..=5, ..]) { Version::V311 } else { dialect.version };
-        let refused_version =
-            || Rebuff::Version("the remote takes none of the versions of MQTT: see `version`".to_owned());
+        let refused_version = || {
+            Rebuff::Version(
+                Diagnostic::new("remote does not support the requested MQTT version")
+                    .with_hint("set `version` to one that the remote supports"),
+            )
+        };
         if matches!(input, [0x20, 2, _, 0x84, ..]) {
             return Err(refused_version());
         }
@@ -292,16 +297,20 @@ impl Caller<'_> {
             Ok(Decoded::Incomplete { .. }) => return Ok(None),
             Ok(Decoded::Packet { packet: Packet::ConnAck(ack), len }) => (ack, len),
             _ if input.starts_with(&[0x15, 0x03]) => {
-                return Err(Rebuff::Other("the port speaks TLS: write mqtts://".to_owned()));
+                return Err(Rebuff::Other(
+                    Diagnostic::new("remote expects TLS on this port").with_hint("use an mqtts:// address"),
+                ));
             }
             _ if input.starts_with(b"HTTP") => {
-                return Err(Rebuff::Other("the port speaks HTTP: write ws://".to_owned()));
+                return Err(Rebuff::Other(
+                    Diagnostic::new("remote expects HTTP on this port").with_hint("use a ws:// address"),
+                ));
             }
             Ok(_) => {
-                return Err(Rebuff::Closed("the remote answers CONNECT with another packet than CONNACK".to_owned()));
+                return Err(Rebuff::Closed("remote sent an unexpected packet instead of CONNACK".into()));
             }
             Err(violation) => {
-                return Err(Rebuff::Closed(format!("the remote's answer is no valid CONNACK: {violation}")));
+                return Err(Rebuff::Closed(format!("remote sent an invalid CONNACK: {violation}").into()));
             }
         };
         let reason = match (version.is_v5(), ack.reason.0) {
@@ -314,7 +323,7 @@ impl Caller<'_> {
         let why = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
         Err(match reason {
             ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => refused_version(),
-            _ => Rebuff::Other(format!("the remote refuses the connection: {reason}{why}")),
+            _ => Rebuff::Other(format!("remote rejected the connection: {reason}{why}").into()),
         })
     }
 
@@ -325,7 +334,8 @@ impl Caller<'_> {
         let name = told.user_properties().find(|(name, _)| *name == VIA).and_then(|(_, name)| BrokerName::parse(name));
         if name == Some(self.bridge.broker.name()) {
             return Err(Rebuff::Other(
-                "the remote is this broker itself, its cluster, or a copy of its data".to_owned(),
+                "cannot bridge to this broker itself, its own cluster, or a broker running on a copy of its data"
+                    .into(),
             ));
         }
         let packet_bytes_max = told.maximum_packet_size().unwrap_or(u32::MAX) as usize;
@@ -373,20 +383,15 @@ impl Opened {
 impl std::fmt::Display for RemoteTerms {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { dialect: Dialect { version, is_bridge }, window, qos_max, packet_bytes_max, .. } = *self;
-        write!(
-            f,
-            "MQTT {}{}",
-            String::from(MqttVersion(version)),
-            if is_bridge { " with the bridge bit" } else { "" }
-        )?;
-        write!(f, ", window {window}, QoS {} at most, keep alive {} s", qos_max as u8, self.keep_alive.as_secs())?;
+        write!(f, "MQTT {}{}", String::from(MqttVersion(version)), if is_bridge { " (bridge mode)" } else { "" })?;
+        write!(f, ", window {window}, max QoS {}, keep alive {}s", qos_max as u8, self.keep_alive.as_secs())?;
         let all = [
-            (packet_bytes_max < 1 << 28).then(|| format!("packets of {packet_bytes_max} bytes")),
+            (packet_bytes_max < 1 << 28).then(|| format!("max packet size {packet_bytes_max} bytes")),
             (!self.retains).then(|| "no retained messages".to_owned()),
             self.is_compressed.then(|| "compressed".to_owned()),
             self.is_resumed.then(|| "session resumed".to_owned()),
-            (!self.name.is_foreign()).then(|| format!("the Primer {}", self.name.as_str())),
-            (!self.cloud.name.is_empty()).then(|| format!("limits of {}", self.cloud.name)),
+            (!self.name.is_foreign()).then(|| format!("Primer broker {}", self.name.as_str())),
+            (!self.cloud.name.is_empty()).then(|| format!("using {} limits", self.cloud.name)),
         ];
         all.into_iter().flatten().try_for_each(|text| write!(f, ", {text}"))
     }

@@ -9,6 +9,7 @@ use primer_core::{
     quantity::time_text,
     text, topic,
 };
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
@@ -55,8 +56,9 @@ pub(crate) struct Route {
 }
 
 fn within(key: &'static str, time: Option<Time>, range: RangeInclusive<Duration>) -> Result<(), DefinitionError> {
-    let why = format!("it is {} to {}", time_text(*range.start()), time_text(*range.end()));
-    require(time.is_none_or(|time| range.contains(&time.0)), key, why)
+    let Some(time) = time.filter(|time| !range.contains(&time.0)) else { return Ok(()) };
+    let [min, max] = [*range.start(), *range.end()].map(time_text);
+    Err(wrong(key, format!("must be between {min} and {max}, got {}", String::from(time))))
 }
 
 fn is_name(name: &str) -> bool {
@@ -75,9 +77,10 @@ impl BridgeDefinition {
 
 impl Plan {
     pub(crate) fn new(name: &str, definition: BridgeDefinition) -> Result<Self, DefinitionError> {
-        require(is_name(name), "name", "the name of a bridge has 1 to 64 letters, digits, -, _ and .")?;
+        require(is_name(name), "name", "bridge name must be 1 to 64 letters, digits, `-`, `_` or `.`")?;
         let addresses = &definition.address.0;
-        let why = format!("a bridge has 1 to {PARTS_MAX} addresses, such as \"mqtts://broker.example\"");
+        let why = Diagnostic::new(format!("must have 1 to {PARTS_MAX} addresses, got {}", addresses.len()))
+            .with_hint("specify the URL of the remote, such as \"mqtts://broker.example\"");
         require((1..=PARTS_MAX).contains(&addresses.len()), "address", why)?;
         check_numbers(&definition)?;
         check_texts(&definition)?;
@@ -128,8 +131,8 @@ impl Plan {
             inward: Vec::new(),
             rate: None,
             rate_bytes: None,
-            stamp: same.stamp,
-            hold: same.hold,
+            timestamp: same.timestamp,
+            wait_for_remote: same.wait_for_remote,
             max_bytes: None,
             max_messages: None,
             overflow: same.overflow,
@@ -186,7 +189,7 @@ impl Plan {
         let mut lanes: Vec<_> = self.out.iter().map(|route| self.lane_of(route).0).collect();
         lanes.sort_unstable();
         lanes.dedup();
-        require(lanes.len() <= PARTS_MAX, "out", format!("a bridge has {PARTS_MAX} lanes at most"))?;
+        require(lanes.len() <= PARTS_MAX, "out", format!("must use at most {PARTS_MAX} lanes, got {}", lanes.len()))?;
         for lane in lanes {
             let differ = |value: fn(&Mapping) -> Option<u64>| {
                 let mut given = self.of_lane(lane).filter_map(value);
@@ -196,7 +199,8 @@ impl Plan {
                 || differ(|one| one.max_bytes.map(|size| size.0))
                 || differ(|one| one.max_messages.map(|count| count as u64))
                 || differ(|one| one.overflow.map(|policy| policy as u64));
-            let why = "two mappings of one lane give it different bounds or priorities: give one of them a `lane`";
+            let why = Diagnostic::new("mappings in the same lane must have the same limits and priority")
+                .with_hint("set a different `lane` on one of the mappings");
             require(!is_split, "out", why)?;
         }
         Ok(())
@@ -207,45 +211,48 @@ impl Plan {
         let definition = &self.definition;
         let kind = self.remote().kind();
         let is_uniform = self.endpoints.iter().all(|one| one.remote.kind() == kind);
-        require(is_uniform, "address", "all addresses are brokers, or all are HTTP, PostgreSQL or Kafka")?;
-        require(self.is_mqtt() || self.inward.is_empty(), "in", format!("a bridge to {kind} only sends"))?;
+        require(is_uniform, "address", "all addresses must be of the same type (MQTT, HTTP, PostgreSQL or Kafka)")?;
+        require(self.is_mqtt() || self.inward.is_empty(), "in", format!("{kind} bridges cannot receive messages"))?;
         let is_postgres = matches!(self.remote(), Remote::Postgres(_));
         let is_kafka = matches!(self.remote(), Remote::Kafka { .. });
         let has_keys = definition.out.iter().any(|one| one.key.is_some());
-        require(is_postgres || definition.table.is_none(), "table", "it is for an address postgres://")?;
-        require(is_postgres || definition.columns.is_empty(), "columns", "they are for an address postgres://")?;
-        require(is_postgres || definition.upsert_key.is_empty(), "upsert_key", "it is for an address postgres://")?;
-        require(is_kafka || definition.sasl.is_none(), "sasl", "it is for an address kafka://")?;
-        require(is_kafka || !has_keys, "out", "`key` is for an address kafka://")?;
-        require(!is_kafka || definition.proxy.is_none(), "proxy", "a bridge to Kafka connects directly")?;
-        require(!is_kafka || definition.bind.is_none(), "bind", "a bridge to Kafka leaves the address to the system")?;
-        require(definition.sasl.is_none() || definition.username.is_some(), "sasl", "it needs a `username`")?;
-        let why = "connections share the messages by topic, and would mix the order of a `key`: leave it at 1";
+        require(is_postgres || definition.table.is_none(), "table", "requires a postgres:// address")?;
+        require(is_postgres || definition.columns.is_empty(), "columns", "requires a postgres:// address")?;
+        require(is_postgres || definition.upsert_key.is_empty(), "upsert_key", "requires a postgres:// address")?;
+        require(is_kafka || definition.sasl.is_none(), "sasl", "requires a kafka:// address")?;
+        require(is_kafka || !has_keys, "out", "`key` requires a kafka:// address")?;
+        require(!is_kafka || definition.proxy.is_none(), "proxy", "not supported for Kafka bridges")?;
+        require(!is_kafka || definition.bind.is_none(), "bind", "not supported for Kafka bridges")?;
+        require(definition.sasl.is_none() || definition.username.is_some(), "sasl", "requires `username`")?;
+        let why = "must be 1 when a mapping sets `key`, to keep messages with the same key in order";
         require(!has_keys || definition.connections == 1, "connections", why)
     }
 
     fn check_remote(&self, Endpoint { cloud, .. }: &Endpoint) -> Result<(), DefinitionError> {
         let definition = &self.definition;
         let name = cloud.name;
-        let why = format!("{name} takes {} filters", cloud.filters_max.1);
+        let why = format!("{name} allows at most {} topic filters, got {}", cloud.filters_max.1, self.inward.len());
         require(self.inward.len() <= cloud.filters_max.1, "in", why)?;
         let fits = definition.client_id.as_ref().is_none_or(|id| id.len() <= cloud.client_id_bytes_max);
-        require(fits, "client_id", format!("the remote takes {} bytes", cloud.client_id_bytes_max))?;
+        require(fits, "client_id", format!("exceeds the remote's limit of {} bytes", cloud.client_id_bytes_max))?;
         if *cloud != Cloud::IOT_HUB {
             return Ok(());
         }
-        let device =
-            definition.client_id.as_deref().ok_or_else(|| wrong("client_id", format!("{name} needs the device's")))?;
+        let device = definition
+            .client_id
+            .as_deref()
+            .ok_or_else(|| wrong("client_id", format!("must be set to the device ID for {name}")))?;
         let events = format!("devices/{device}/messages/events/");
         let is_own = |one: &Mapping| {
             [&*events, "$iothub/"].iter().any(|own| one.to.as_ref().unwrap_or(&one.topic).starts_with(own))
         };
-        let why = format!("{name} hangs up on other topics than its own: write to = \"{events}\"");
+        let why = Diagnostic::new(format!("{name} only accepts messages on the device's own topics"))
+            .with_hint(format!("set `to = \"{events}\"` on the mapping"));
         definition
             .out
             .iter()
             .position(|one| !is_own(one))
-            .map_or(Ok(()), |at| Err(DefinitionError { key: "out", mapping: Some(at), why }))
+            .map_or(Ok(()), |at| Err(DefinitionError { mapping: Some(at), ..wrong("out", why) }))
     }
 }
 
@@ -255,18 +262,25 @@ fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
     let second = Duration::from_secs(1);
     within("keep_alive", Some(definition.keep_alive), zero..=second * u16::MAX.into())?;
     within("ack_timeout", Some(definition.ack_timeout), 100 * ms..=DAY)?;
-    within("dead_after", definition.dead_after, second..=DAY)?;
-    within("hold", Some(definition.hold), zero..=10 * second)?;
+    within("tcp_user_timeout", definition.tcp_user_timeout, second..=DAY)?;
+    within("wait_for_remote", Some(definition.wait_for_remote), zero..=10 * second)?;
     within("lazy", definition.lazy.map(|lazy| lazy.idle), zero..=365 * DAY)?;
     definition.retry.iter().try_for_each(|time| within("retry", Some(*time), 10 * ms..=DAY))?;
     let is_ordered = definition.retry.len() <= 3 && definition.retry.iter().take(2).is_sorted_by_key(|time| time.0);
-    require(is_ordered, "retry", "it is [FIRST, LONGEST, STEADY], such as [\"1s\", \"60s\", \"30s\"]")?;
-    require(definition.rate.is_none_or(|rate| (0.001..=1e9).contains(&rate)), "rate", "it is 0.001 a second or more")?;
-    let window = definition.receive_maximum.map(u64::from);
-    require(window.is_none_or(|window| window > 0), "receive_maximum", format!("it is 1 to {WINDOW_MAX}"))?;
-    require((1..=PARTS_MAX).contains(&definition.connections), "connections", format!("it is 1 to {PARTS_MAX}"))?;
-    let is_batch = definition.batch.is_none_or(|count| (1..=BATCH_MAX).contains(&count));
-    require(is_batch, "batch", format!("it is 1 to {BATCH_MAX}"))?;
+    let why = Diagnostic::new("must be [INITIAL, MAX, RESET_AFTER], with INITIAL no greater than MAX");
+    require(is_ordered, "retry", why.with_hint("use a value such as [\"1s\", \"60s\", \"30s\"]"))?;
+    if let Some(rate) = definition.rate.filter(|rate| !(0.001..=1e9).contains(rate)) {
+        return Err(wrong("rate", format!("must be between 0.001 and 1e9 messages per second, got {rate}")));
+    }
+    let why = format!("must be between 1 and {WINDOW_MAX}, got 0");
+    require(definition.receive_maximum != Some(0), "receive_maximum", why)?;
+    for (key, count, max) in
+        [("connections", Some(definition.connections), PARTS_MAX), ("batch", definition.batch, BATCH_MAX)]
+    {
+        if let Some(count) = count.filter(|count| !(1..=max).contains(count)) {
+            return Err(wrong(key, format!("must be between 1 and {max}, got {count}")));
+        }
+    }
     for (key, value) in [
         ("rate_bytes", definition.rate_bytes.map(|size| size.0)),
         ("max_packet_size", definition.max_packet_size.map(|size| size.0)),
@@ -275,7 +289,8 @@ fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
         ("ttl", definition.ttl.map(Time::ms)),
         ("lazy", definition.lazy.map(|lazy| lazy.messages as u64)),
     ] {
-        require(value != Some(0), key, "it is above 0; leave it out for the default")?;
+        let why = Diagnostic::new("must be greater than 0").with_hint("omit the setting to use the default");
+        require(value != Some(0), key, why)?;
     }
     Ok(())
 }
@@ -283,33 +298,38 @@ fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
 fn check_texts(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
     let BridgeDefinition { client_id, username, password, password_file, sas_key, certfile, keyfile, .. } = definition;
     let is_text = |text: &String| (1..=60_000).contains(&text.len()) && text::is_clean(text);
-    let why = "it has 1 to 60,000 bytes, and no control characters";
+    let why = "must be 1 to 60,000 bytes long and must not contain control characters";
     require(client_id.as_ref().is_none_or(is_text), "client_id", why)?;
     require(username.as_ref().is_none_or(is_text), "username", why)?;
     let passwords = [password.is_some(), password_file.is_some(), sas_key.is_some()].into_iter().filter(|is| *is);
-    require(passwords.count() <= 1, "password", "give only one of password, password_file and sas_key")?;
+    require(passwords.count() <= 1, "password", "only one of `password`, `password_file` and `sas_key` may be set")?;
     let is_key = sas_key.as_ref().is_none_or(|key| cloud::sas_token("", "", key, 0).is_some());
-    require(is_key, "sas_key", "it is the primary key of the device, in base64")?;
-    require(certfile.is_some() == keyfile.is_some(), "certfile", "certfile and keyfile go together")?;
+    require(is_key, "sas_key", "must be the device's Base64-encoded primary key")?;
+    require(certfile.is_some() == keyfile.is_some(), "certfile", "`certfile` and `keyfile` must be set together")?;
     if let Some(Err(error)) = definition.notify.as_deref().map(topic::check_topic) {
-        return Err(wrong("notify", format!("the topic {error}")));
+        return Err(wrong("notify", format!("invalid topic: {error}")));
     }
     for (name, value) in &definition.headers {
         let is_valid = HeaderName::try_from(name).is_ok() && HeaderValue::try_from(value).is_ok();
-        require(is_valid, "headers", format!("{name:?} or its value cannot stand in a header"))?;
+        require(is_valid, "headers", format!("invalid name or value for HTTP header {name:?}"))?;
     }
     Ok(())
 }
 
 fn routes(key: &'static str, mappings: &[Mapping]) -> Result<Vec<Route>, DefinitionError> {
-    require(mappings.len() <= MAPPINGS_MAX, key, format!("a bridge has {MAPPINGS_MAX} of these at most"))?;
-    let route =
-        |(at, one)| Route::new(one, key == "out").map_err(|why| DefinitionError { key, mapping: Some(at), why });
+    require(
+        mappings.len() <= MAPPINGS_MAX,
+        key,
+        format!("must have at most {MAPPINGS_MAX} mappings, got {}", mappings.len()),
+    )?;
+    let route = |(at, one)| {
+        Route::new(one, key == "out").map_err(|why| DefinitionError { mapping: Some(at), ..wrong(key, why) })
+    };
     mappings.iter().enumerate().map(route).collect()
 }
 
 impl Route {
-    fn new(mapping: &Mapping, is_out: bool) -> Result<Self, String> {
+    fn new(mapping: &Mapping, is_out: bool) -> Result<Self, Diagnostic> {
         let Mapping {
             topic: whole,
             to,
@@ -322,40 +342,40 @@ impl Route {
             ..
         } = mapping;
         for filter in except.iter().chain([whole]) {
-            topic::check_filter(filter).map_err(|error| format!("the filter {filter:?} {error}"))?;
+            topic::check_filter(filter).map_err(|error| format!("invalid topic filter {filter:?}: {error}"))?;
         }
         let filter = unshared(whole);
         let is_queue = [QUEUE, LOG, STREAM].iter().any(|prefix| filter.starts_with(prefix));
         let local = to.as_deref().or((!is_queue).then_some(filter)).unwrap_or_default();
         let of_lane = lane.is_some() || priority.is_some() || bytes_max.is_some() || messages_max.is_some();
+        if is_out && (is_queue || filter != whole) {
+            let message = format!("{whole:?}: `out` mappings cannot read queues, logs or shared subscriptions");
+            return Err(Diagnostic::new(message).with_hint("use a plain topic filter, or forward a queue with a rule"));
+        }
         let faults = [
             (
-                is_out && (is_queue || filter != whole),
-                "`topic` is a filter of plain topics; a rule can forward a queue",
-            ),
-            (
                 !is_out && (of_lane || ttl.is_some() || mapping.overflow.is_some() || mapping.live_first.is_some()),
-                "lanes and their bounds are for `out`",
+                "lane settings are only valid in `out` mappings",
             ),
             (
                 !is_out && (local.starts_with(CONTROL) || Target::parse(local, u32::MAX).is_err()),
-                "a bridge cannot publish to this topic",
+                "bridges cannot publish to this local topic",
             ),
-            (!is_out && mapping.key.is_some(), "`key` is for `out`"),
-            (mapping.qos > Some(2), "qos is 0, 1 or 2"),
-            (mapping.qos == Some(0) && lane.is_some(), "with qos = 0 nothing waits in a lane"),
+            (!is_out && mapping.key.is_some(), "`key` is only valid in `out` mappings"),
+            (mapping.qos > Some(2), "`qos` must be 0, 1 or 2"),
+            (mapping.qos == Some(0) && lane.is_some(), "`lane` requires QoS 1 or 2"),
             (
                 lane.as_deref().is_some_and(|lane| !is_name(lane) || lane == LIVE),
-                "the name of a lane has 1 to 64 letters, digits, -, _ and ., and is not \"live\"",
+                "lane name must be 1 to 64 letters, digits, `-`, `_` or `.`, and must not be \"live\"",
             ),
-            (*priority > Some(PRIORITY_MAX), "priorities are 0 to 9"),
+            (*priority > Some(PRIORITY_MAX), "`priority` must be between 0 and 9"),
             (
                 ttl.map(Time::ms) == Some(0) || bytes_max.is_some_and(|size| size.0 == 0) || *messages_max == Some(0),
-                "bounds are above 0",
+                "`ttl`, `max_bytes` and `max_messages` must be greater than 0",
             ),
         ];
         if let Some((_, why)) = faults.into_iter().find(|(is_wrong, _)| *is_wrong) {
-            return Err(format!("{whole:?}: {why}"));
+            return Err(format!("{whole:?}: {why}").into());
         }
         // Messages of a queue or a log are mapped by the topics to which they were published.
         let map = TopicMap::new(if is_queue { "#" } else { filter }, to.as_deref())?;

@@ -8,6 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::{Node, Table};
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use tokio::{
@@ -124,7 +125,8 @@ impl Registry {
         let all = std::mem::take(&mut self.state.lock().running);
         for (name, one) in all.into_iter().filter(|_| matches!(request, RunRequest::Stop { sends_backlog: true, .. })) {
             if let backlog @ 1.. = crate::outbox::backlog(&one.supervisor.orders().lanes) {
-                tracing::warn!("Bridge {name}: {backlog} messages are lost with this process; --data keeps them");
+                let hint = "start the broker with `--data DIR` to keep the outbox across restarts";
+                tracing::warn!(bridge = name, count = backlog, hint, "discarding unsent messages at shutdown");
             }
         }
     }
@@ -158,7 +160,7 @@ impl Registry {
         state: &mut RegistryState,
         name: &str,
         definition: Option<&BridgeDefinition>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Diagnostic> {
         let entry = definition.map(|definition| Entry { keys: definition.to_keys(), by: None });
         put(&self.node().shared_table(TABLE), name, entry.as_ref())?;
         state.read_at = None;
@@ -182,7 +184,7 @@ impl Registry {
             if one.supervisor.tidy_lanes() {
                 let applied = one.supervisor.apply(one.supervisor.orders().plan, state.configured.contains_key(name));
                 applied
-                    .unwrap_or_else(|error| tracing::error!("Bridge {name}: cannot create its outbox again: {error}"));
+                    .unwrap_or_else(|error| tracing::error!(bridge = name, %error, "failed to recreate bridge outbox"));
                 has_changed = true;
             }
         }
@@ -220,8 +222,8 @@ impl Registry {
             known.get(name).is_none_or(|known| is_new && *known != entry).then_some((name, Some(entry)))
         });
         for (name, entry) in ended.map(|(name, _)| (name, None)).chain(changed) {
-            if let Err(why) = put(&self.node().shared_table(TABLE), name, entry.as_ref()) {
-                tracing::error!("Bridge {name}: cannot tell the other nodes: {why}");
+            if let Err(error) = put(&self.node().shared_table(TABLE), name, entry.as_ref()) {
+                tracing::error!(bridge = name, %error, "failed to share bridge definition with the cluster");
             }
         }
     }
@@ -231,7 +233,9 @@ impl Registry {
         for (name, Entry { keys, by }) in entries(self.node()) {
             match serde_json::from_value(keys.into()) {
                 Ok(definition) => drop(wanted.insert(name, (definition, by.is_some()))),
-                Err(error) => tracing::error!("Bridge {name}: this version cannot read its definition: {error}"),
+                Err(error) => {
+                    tracing::error!(bridge = name, %error, "failed to parse stored bridge definition; skipping bridge");
+                }
             }
         }
         wanted.extend(state.configured.iter().map(|(name, definition)| (name.clone(), (definition.clone(), true))));
@@ -250,8 +254,8 @@ impl Registry {
             }
         }
         for (name, (definition, is_configured)) in wanted.into_iter().take(BRIDGES_MAX) {
-            if let Err(why) = self.follow(state, &name, definition, is_configured) {
-                tracing::error!("Bridge {name}: its definition has no effect: {why}");
+            if let Err(Diagnostic { message: error, hint }) = self.follow(state, &name, definition, is_configured) {
+                tracing::error!(bridge = name, error, hint, "failed to apply bridge definition");
             }
         }
     }
@@ -262,7 +266,7 @@ impl Registry {
         name: &str,
         definition: BridgeDefinition,
         is_configured: bool,
-    ) -> Result<(), Box<dyn std::error::Error>> {
+    ) -> Result<(), Diagnostic> {
         let is_local = state.configured.contains_key(name);
         let Some(one) = state.running.get_mut(name) else {
             let supervisor = Supervisor::new(&self.around, name, Plan::new(name, definition)?, is_local)?;
@@ -278,7 +282,7 @@ impl Registry {
 
     /// Ends a bridge for good. Queues with messages stay.
     fn retire(&self, name: &str, Running { mut supervisor, mut report, .. }: Running) {
-        tracing::info!("Bridge {name}: removed");
+        tracing::info!(bridge = name, "bridge removed");
         report.notify(&supervisor, false);
         report.publish(&self.around.broker, None);
         let tasks = supervisor.end(RunRequest::Remove);
@@ -327,9 +331,9 @@ fn entries(node: &Node) -> BTreeMap<String, Entry> {
         .collect()
 }
 
-fn put(table: &Table, name: &str, entry: Option<&Entry>) -> Result<(), String> {
+fn put(table: &Table, name: &str, entry: Option<&Entry>) -> Result<(), Diagnostic> {
     let json = entry.map(serde_json::to_vec).transpose().map_err(|error| error.to_string())?;
-    table.set(name, json.as_deref()).map(drop).map_err(|error| error.to_string())
+    table.set(name, json.as_deref()).map(drop).map_err(|error| error.to_string().into())
 }
 
 /// Returns an entry of the store's tables without the secrets of a bridge; `None` if it is no bridge's definition.

@@ -2,6 +2,7 @@
 
 use std::{future::pending, hash::BuildHasher, sync::Arc, time::Duration};
 
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::codec::packet::QoS;
 use tokio::{
     sync::watch,
@@ -9,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    bridge::{Bridge, LinkState, Orders, RunRequest},
+    bridge::{Bridge, LinkState, Orders, RunRequest, with_inline_hint},
     handshake::{Caller, Dialect, Opened},
     limits::{DRAIN, FAILBACK},
     link::{Closing, Link, Memory},
@@ -99,7 +100,7 @@ impl Runner {
     }
 
     /// Connects and runs until the connection ends. Returns the reason, and the least pause that the remote asks for.
-    async fn attempt(&mut self, plan: &Arc<Plan>) -> Option<(String, LinkFailure, Duration)> {
+    async fn attempt(&mut self, plan: &Arc<Plan>) -> Option<(Diagnostic, LinkFailure, Duration)> {
         self.await_messages(plan).await?;
         let bridge = Arc::clone(&self.bridge);
         let endpoint = &plan.endpoints[self.redial.address];
@@ -124,7 +125,7 @@ impl Runner {
                 (_, Some(first)) if self.orders.request == RunRequest::Run && plan.connects_like(&self.orders.plan) => {
                     opened = first;
                 }
-                (end, _) => return end.map(|(why, failure)| (why, failure, Duration::ZERO)),
+                (end, _) => return end.map(|(why, failure)| (why.into(), failure, Duration::ZERO)),
             }
             self.redial.reset();
             self.failback = FAILBACK.after(self.failback);
@@ -144,7 +145,7 @@ impl Runner {
         let begun = Instant::now();
         let shown = &plan.endpoints[address].shown;
         self.dialects[address] = Some(terms.dialect);
-        tracing::info!("Bridge {}: connected to {shown} as {client_id:?}: {terms}", bridge.name);
+        tracing::info!(address = shown, client = client_id, details = terms.to_string(), "connected to remote");
         bridge.counters.lock().connects += 1;
         bridge.show(self.index, |state| {
             let address = shown.clone();
@@ -159,7 +160,7 @@ impl Runner {
                 ..LinkState::default()
             };
             if terms.qos_max == QoS::AtMostOnce && plan.out.iter().any(|route| route.qos != QoS::AtMostOnce) {
-                let why = "the remote takes only QoS 0, so a lost connection loses the messages on the way";
+                let why = "remote only supports QoS 0, so in-flight messages are lost if the connection drops";
                 state.problems.insert("qos".to_owned(), why.to_owned());
             }
         });
@@ -198,7 +199,7 @@ impl Runner {
     }
 
     /// Sends to a sink until a write fails.
-    async fn write_batches(&mut self, plan: &Plan) -> Option<(String, LinkFailure, Duration)> {
+    async fn write_batches(&mut self, plan: &Plan) -> Option<(Diagnostic, LinkFailure, Duration)> {
         let bridge = Arc::clone(&self.bridge);
         let begun = Instant::now();
         let mut batcher =
@@ -223,17 +224,18 @@ impl Runner {
         result.err().filter(|_| plan.connects_like(&self.orders.plan)).map(|(why, least)| (why, failure, least))
     }
 
-    async fn back_off(&mut self, plan: &Plan, why: String, failure: LinkFailure, least: Duration) {
+    async fn back_off(&mut self, plan: &Plan, why: Diagnostic, failure: LinkFailure, least: Duration) {
         let shown = &plan.endpoints[self.redial.address].shown;
         let pause = self.redial.handle(failure, &plan.definition);
         let retry_at = Instant::now() + pause.max(least);
         self.bridge.show(self.index, |state| {
             state.problems.clear();
-            if state.logged.insert(shown.clone(), why.clone()).as_ref() != Some(&why) {
-                tracing::warn!("Bridge {}: {shown}: {why}. The bridge tries again", self.bridge.name);
+            let Diagnostic { message: error, hint } = &why;
+            if state.logged.insert(shown.clone(), error.clone()).as_ref() != Some(error) {
+                tracing::warn!(address = shown, error, hint, "connection to remote failed; retrying");
             }
             state.phase = Phase::Disconnected;
-            state.error = Some(why);
+            state.error = Some(with_inline_hint(&why));
             state.retry_at = Some(retry_at);
         });
         while self.orders.request == RunRequest::Run && plan.connects_like(&self.orders.plan) {

@@ -13,10 +13,11 @@ use primer_broker::{
     diagnostics::model::{Finding, Severity},
 };
 use primer_core::humanize::span;
+use primer_diagnostic::Diagnostic;
 use tokio::time::Instant;
 
 use crate::{
-    bridge::{Orders, RunRequest},
+    bridge::{Orders, RunRequest, with_inline_hint},
     definition::MqttVersion,
     outbox::LaneSpec,
     status::{BridgeStatus, LaneStatus, Phase},
@@ -117,8 +118,7 @@ impl Report {
             problems: links
                 .into_values()
                 .flat_map(|link| link.problems.into_values())
-                .chain(denials(supervisor))
-                .chain(supervisor.hold_reason())
+                .chain(denials(supervisor).iter().chain(&supervisor.hold_reason()).map(with_inline_hint))
                 .collect(),
             ..BridgeStatus::default()
         };
@@ -145,7 +145,8 @@ impl Report {
             let disk_ms = storage.and_then(|storage| disk_lasts_ms(storage, &info));
             status.full_ms = [status.full_ms, room_lasts_ms(&info, growth), disk_ms].into_iter().flatten().min();
         }
-        let paused = info.is_paused.then(|| format!("the outbox is paused: `primer queue resume {}`", info.name));
+        let paused =
+            info.is_paused.then(|| format!("outbox is paused (hint: run `primer queue resume {}`)", info.name));
         status.problems.extend(paused);
         status.lanes.push(LaneStatus {
             queue: info.name.to_string(),
@@ -224,7 +225,7 @@ fn state_topic(name: &str, key: &str) -> String {
 }
 
 /// Returns the mappings that the ACL keeps from working.
-fn denials(supervisor: &Supervisor) -> Vec<String> {
+fn denials(supervisor: &Supervisor) -> Vec<Diagnostic> {
     let bridge = &supervisor.bridge;
     let plan = supervisor.orders().plan;
     let reads = plan.out.iter().map(|route| (&route.mapping.topic, route.mapping.topic.clone(), Action::Read, "read"));
@@ -235,13 +236,12 @@ fn denials(supervisor: &Supervisor) -> Vec<String> {
     let writes = locals.map(|local| (local, local.replace(['+', '#'], "x"), Action::Write, "write"));
     let denial = |(pattern, topic, action, word): (&String, String, Action, &str)| {
         let why = bridge.broker.denial(&bridge.identity, &topic, action)?;
-        if action == Action::Write && topic.starts_with(primer_core::address::SYS) {
-            return Some(format!("it may not write {pattern} ({why}): let `to` name another topic"));
-        }
-        Some(format!(
-            "it may not {word} {pattern} ({why}): add `user bridge/{}` and `topic {word} {pattern}` to the ACL file",
-            bridge.name
-        ))
+        let hint = if action == Action::Write && topic.starts_with(primer_core::address::SYS) {
+            "set `to` to a topic outside $SYS".to_owned()
+        } else {
+            format!("add `user bridge/{}` and `topic {word} {pattern}` to the ACL file", bridge.name)
+        };
+        Some(Diagnostic::new(format!("not authorized to {word} {pattern:?}: {why}")).with_hint(hint))
     };
     reads.chain(writes).filter_map(denial).take(10).collect()
 }
@@ -266,11 +266,11 @@ fn disk_lasts_ms(storage: &NodeStorage, lane: &QueueInfo) -> Option<u64> {
 /// Returns the alarms of a bridge.
 pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
     let BridgeStatus { name, backlog, .. } = status;
-    let alarm = |severity, kind: &str, text: String, advice: String| Finding {
+    let alarm = |severity, kind: &str, text: String, hint: String| Finding {
         severity,
         name: kind.to_owned(),
         text,
-        advice,
+        hint,
         bridge: Some(name.clone()),
         ..Finding::default()
     };
@@ -280,15 +280,20 @@ pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
     let full_ms = status.full_ms.filter(|ms| *ms < FULL_SOON_MS && (*ms == 0 || status.oldest_ms >= Some(BEHIND_MS)));
     let down = down.map(|ms| {
         let why =
-            status.error.as_deref().unwrap_or(if is_trying { "it is connecting" } else { "no node is connected" });
+            status.error.as_deref().unwrap_or(if is_trying { "still connecting" } else { "no node is connected" });
         let outlook = match full_ms {
             Some(left_ms @ 1..) => format!(" (full in {})", span(left_ms)),
             _ => String::new(),
         };
         let time = span(ms);
         let text =
-            format!("the bridge {name} has had no connection for {time}, and {backlog} messages wait{outlook}: {why}");
-        alarm(Severity::Warning, "bridge_down", text, format!("`primer bridge test {name}` shows each step"))
+            format!("bridge {name:?} has been disconnected for {time} with a backlog of {backlog}{outlook}: {why}");
+        alarm(
+            Severity::Warning,
+            "bridge_down",
+            text,
+            format!("run `primer bridge test {name}` to diagnose the connection"),
+        )
     });
     // Each outage fills the outbox. That is a trouble of its own only once messages are lost. This holds from
     // the first second, because the nodes of a cluster do not reach `DOWN_MS` at the same moment.
@@ -296,17 +301,22 @@ pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
     let full = trim.map(|_| 0).or(full_ms).filter(|ms| *ms == 0 || !is_down).map(|ms| {
         let (severity, when) = match ms {
             0 => (Severity::Fault, trim.map_or_else(|| "is full".to_owned(), |trim| format!("is full ({trim})"))),
-            _ => (Severity::Warning, format!("is full in {}", span(ms))),
+            _ => (Severity::Warning, format!("will be full in {}", span(ms))),
         };
-        let text = format!("the outbox of the bridge {name} {when}");
-        alarm(severity, "bridge_full", text, "raise --disk-limit or the limits of its lanes, or send less".to_owned())
+        let text = format!("outbox of bridge {name:?} {when}");
+        alarm(
+            severity,
+            "bridge_full",
+            text,
+            "increase `storage.disk_limit` or the bridge's lane limits, or reduce the message rate".to_owned(),
+        )
     });
     let problems = status.problems.iter().map(|text| {
         alarm(
             Severity::Fault,
             "bridge_refused",
-            format!("the bridge {name}: {text}"),
-            format!("see `primer bridge show {name}`"),
+            format!("bridge {name:?}: {text}"),
+            format!("run `primer bridge show {name}` for details"),
         )
     });
     down.into_iter().chain(full).chain(problems).collect()

@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Activity of a bridge at a node.
+/// State of a bridge on a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum Phase {
-    /// The last attempt has failed, and the next one follows after a pause.
+    /// The last connection attempt failed, and the bridge is waiting to retry.
     Disconnected,
     /// The bridge is opening a connection.
     #[default]
     Connecting,
-    /// The remote has accepted the connection and has answered the subscriptions.
+    /// The remote accepted the connection and acknowledged the subscriptions.
     Connected,
-    /// A lazy bridge waits for messages.
+    /// A lazy bridge is waiting for messages.
     Idle,
-    /// An operator has paused the bridge. The outbox keeps filling.
+    /// The bridge was paused by an operator. Messages are still queued in the outbox.
     Paused,
-    /// Another node of the cluster runs the bridge.
+    /// The bridge is running on another cluster node.
     Standby,
-    /// The definition turns the bridge off.
+    /// The bridge is disabled in its definition.
     Disabled,
 }
 
@@ -34,61 +34,61 @@ impl Phase {
     }
 }
 
-/// State and figures of a bridge.
+/// State and statistics of a bridge.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BridgeStatus {
     /// Name of the bridge.
     pub name: String,
-    /// Activity at the node that runs the bridge, or at the one node that is wanted.
+    /// State on the node that runs the bridge, or on the requested node.
     pub state: Phase,
-    /// True while the bridge is connected, at this node or at another one.
+    /// Whether the bridge is connected on any node.
     pub is_connected: bool,
-    /// Node that runs the bridge; `None` without a cluster.
+    /// Node that runs the bridge. Not set outside a cluster.
     pub node: Option<String>,
-    /// True if a configuration file defines the bridge, and false if a command does.
+    /// True if the bridge is defined in a configuration file, false if it was created by a command.
     pub is_configured: bool,
-    /// Address in use, or tried last.
+    /// Current or most recently tried address.
     pub address: String,
-    /// Client identifier at the remote.
+    /// Client ID used on the remote.
     pub client_id: String,
-    /// Time since the bridge has connected or lost the connection, in milliseconds.
+    /// Time since the bridge last connected or disconnected, in milliseconds.
     pub since_ms: u64,
-    /// Reason why the last attempt or the last connection has ended.
+    /// Error that ended the last connection or connection attempt.
     pub error: Option<String>,
     /// Time until the next attempt, in milliseconds.
     pub retry_in_ms: Option<u64>,
-    /// Version of MQTT of the connection.
+    /// MQTT version of the connection.
     pub version: Option<String>,
     /// Maximum number of unacknowledged messages.
     pub window: usize,
     /// Number of unacknowledged messages.
     pub in_flight: usize,
-    /// Recent time from a publish to the acknowledgement, in milliseconds.
+    /// Recent acknowledgement latency, in milliseconds.
     pub ack_ms: Option<f64>,
     /// Number of messages in all lanes.
     pub backlog: usize,
-    /// Bytes of the backlog, as counted by the bounds.
+    /// Size of the backlog in bytes, as counted against the lane limits.
     pub backlog_bytes: u64,
     /// Age of the oldest message, in milliseconds.
     pub oldest_ms: Option<u64>,
-    /// Messages a second into the outbox.
+    /// Messages added to the outbox per second.
     pub in_rate: f64,
-    /// Messages a second that the remote acknowledges.
+    /// Messages acknowledged by the remote per second.
     pub out_rate: f64,
-    /// Time until the outbox is empty at these rates, in milliseconds; `None` unless the outbox shrinks.
+    /// Estimated time until the outbox is empty, in milliseconds. Only set while the outbox is shrinking.
     pub drain_ms: Option<u64>,
-    /// Time until the first lane is full at these rates, in milliseconds; `None` unless a lane grows.
+    /// Estimated time until a lane is full, in milliseconds. Only set while a lane is growing.
     pub full_ms: Option<u64>,
     /// Lanes, highest priority first.
     pub lanes: Vec<LaneStatus>,
-    /// Counters since the start of the nodes.
+    /// Counters since the nodes started.
     pub counters: BridgeCounters,
-    /// Faults that do not end the connection, such as a refused subscription.
+    /// Problems that do not close the connection, such as a rejected subscription.
     pub problems: Vec<String>,
 }
 
-/// Figures of a lane.
+/// Statistics of a lane.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LaneStatus {
@@ -98,67 +98,67 @@ pub struct LaneStatus {
     pub priority: u8,
     /// Number of messages.
     pub messages: usize,
-    /// Bytes of the messages.
+    /// Total size of the messages, in bytes.
     pub bytes: u64,
-    /// High watermark in bytes; `None` if only the disk bounds the lane.
+    /// High watermark in bytes. Not set if the lane is limited only by the disk.
     pub max_bytes: Option<u64>,
-    /// Number of messages that the full lane or the full disk has dropped or refused.
+    /// Number of messages dropped or rejected because the lane or the disk was full.
     pub dropped: u64,
-    /// Description of a trim within the last minute, which names the limit and the user who lost the most.
+    /// If messages were dropped in the last minute, the limit that was reached and the most affected user.
     pub last_trim: Option<String>,
-    /// Number of messages dropped at the end of the time to live.
+    /// Number of messages that expired.
     pub expired: u64,
-    /// Number of messages in the dead letters of the lane.
+    /// Number of messages in the lane's dead-letter queue.
     pub dead_letters: usize,
 }
 
-/// Counters of a bridge, in messages unless the name says otherwise.
+/// Counters of a bridge.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BridgeCounters {
-    /// Connections that were opened.
+    /// Connections opened.
     pub connects: u64,
-    /// Sent, with repetitions.
+    /// Messages sent, including retries.
     pub sent: u64,
-    /// Acknowledged by the remote, or sent at QoS 0.
+    /// Messages acknowledged by the remote or sent at QoS 0.
     pub acknowledged: u64,
-    /// Sent, and returned to the outbox for another attempt.
+    /// Messages returned to the outbox to be retried.
     pub again: u64,
-    /// Received from the remote.
+    /// Messages received from the remote.
     pub received: u64,
-    /// Neither sent nor delivered, because the message has passed the receiving broker before.
+    /// Messages dropped because they had already passed through the receiving broker.
     pub looped: u64,
-    /// Received, and known from another path.
+    /// Incoming messages dropped because they had already arrived by another path.
     pub seen: u64,
-    /// Received at the end of a ring that loses marks.
+    /// Incoming messages dropped because they looped through brokers that strip the `primer-via` property.
     pub ring: u64,
-    /// Received as the echo of a message that the bridge has sent.
+    /// Incoming messages that were echoes of messages sent by this bridge.
     pub echo: u64,
-    /// Received with a new subscription, and retained here already.
+    /// Retained messages received on subscribing that matched the local retained message.
     pub unchanged: u64,
-    /// Received, and matched by no mapping.
+    /// Incoming messages that matched no mapping.
     pub unwanted: u64,
-    /// Not sent, because a later retained message has replaced it during an outage, on a mapping with QoS 0.
+    /// Retained messages on QoS 0 mappings that were not sent because a newer one replaced them during an outage.
     #[serde(default)]
     pub superseded: u64,
-    /// Not sent, because the ACL denies the bridge the topic.
+    /// Messages not sent because the ACL denies the bridge access to the topic.
     pub denied: u64,
-    /// Refusals by the remote, by reason.
+    /// Rejections by the remote, by reason.
     pub refused: BTreeMap<String, u64>,
-    /// Received messages that this broker has refused, by reason.
+    /// Incoming messages rejected by this broker, by reason.
     pub refused_here: BTreeMap<String, u64>,
-    /// Seconds for which the rate limit has held messages back.
+    /// Total time that messages were delayed by the rate limit, in seconds.
     pub held_s: f64,
 }
 
-/// One step of a trial connection.
+/// One step of a connection test.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TrialStep {
     /// Address that was tried.
     pub address: String,
-    /// False if the step has failed.
+    /// Whether the step succeeded.
     pub is_fine: bool,
-    /// Result in words.
+    /// Description of the result.
     pub text: String,
 }

@@ -7,8 +7,10 @@ use std::{
 
 use primer::{Consumer, Group, error::QueueError, internal::cluster::Peer};
 use primer_broker::bridging::{Bridging, Outlet, OutletRoute};
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, task::JoinHandle, time::Instant};
+use tracing::Instrument;
 
 use crate::{
     bridge::{Bridge, Dialer, Orders, RunRequest, pause_after},
@@ -106,8 +108,8 @@ impl Supervisor {
             retries_at: Vec::new(),
         };
         supervisor.apply(plan, is_local)?;
-        if let Some(why) = supervisor.hold_reason() {
-            tracing::warn!("Bridge {name}: {why}");
+        if let Some(Diagnostic { message: reason, hint }) = supervisor.hold_reason() {
+            tracing::warn!(bridge = name, reason, hint, "not connecting restored bridge");
         }
         Ok(supervisor)
     }
@@ -129,7 +131,7 @@ impl Supervisor {
         bridge.remember(MAPPINGS, &plan.inherit(earlier));
         let identity = Arc::clone(&bridge.identity);
         let state = Arc::clone(&bridge.outlet);
-        self.outlet = Arc::new(Outlet { identity, routes, hold_ms: definition.hold.ms(), state });
+        self.outlet = Arc::new(Outlet { identity, routes, hold_ms: definition.wait_for_remote.ms(), state });
         let is_same_group = self
             .orders()
             .lanes
@@ -181,7 +183,11 @@ impl Supervisor {
             self.retry_after_heal(); // a sink has no session, and may have asked for the pause
         }
         for index in 0..plan.definition.connections {
-            let start = || primer::internal::system::spawn(Runner::new(&self.bridge, index, seed).run());
+            let start = || {
+                primer::internal::system::spawn(
+                    Runner::new(&self.bridge, index, seed).run().instrument(self.bridge.span()),
+                )
+            };
             match self.runners.get_mut(index) {
                 Some(runner) if runner.is_finished() => *runner = start(),
                 Some(_) => {}
@@ -207,15 +213,19 @@ impl Supervisor {
     }
 
     /// Returns the reason why a bridge that comes from a dump must not connect yet.
-    pub(crate) fn hold_reason(&self) -> Option<String> {
+    pub(crate) fn hold_reason(&self) -> Option<Diagnostic> {
         let name = &self.bridge.name;
         if self.lacks_secrets {
-            return Some(format!(
-                "it is paused, because a dump has left out its secrets: `primer bridge update {name}`"
-            ));
+            let hint = format!("set the secrets again with `primer bridge update {name}`");
+            return Some(
+                Diagnostic::new("paused after being restored from a dump without its secrets").with_hint(hint),
+            );
         }
         let is_held = primer_broker::restore_hold::holds_bridge(self.bridge.broker.node(), name);
-        is_held.then(|| format!("it is paused after a restore from a dump: `primer bridge resume {name}` connects it"))
+        is_held.then(|| {
+            Diagnostic::new("paused after being restored from a dump")
+                .with_hint(format!("run `primer bridge resume {name}` to connect"))
+        })
     }
 
     /// Returns true if this node publishes the state of the bridge.
@@ -307,12 +317,13 @@ impl Supervisor {
         }
         let bridge = Arc::clone(&self.bridge);
         let outlet = Arc::clone(&self.outlet);
-        self.syncing = Some(primer::internal::system::spawn(async move {
+        let sync = async move {
             if let Some(count) = copy_retained(&bridge, &outlet, new).await {
                 *bridge.copy_at.lock() = pause_after(count).map(|pause| Instant::now() + pause);
                 bridge.remember(SYNCED, &done);
             }
-        }));
+        };
+        self.syncing = Some(primer::internal::system::spawn(sync.instrument(self.bridge.span())));
     }
 }
 

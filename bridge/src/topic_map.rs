@@ -7,6 +7,7 @@ use primer_core::{
     queue::name::{OF_BRIDGES, OF_RULES},
     topic,
 };
+use primer_diagnostic::Diagnostic;
 
 /// Beginnings of the names of dead letters, of outboxes, and of the queues of rules.
 const OWN_QUEUES: [&str; 3] = ["$", OF_BRIDGES, OF_RULES];
@@ -36,7 +37,7 @@ impl TopicMap {
     ///
     /// # Errors
     /// The pattern is no topic, or names a wildcard that the filter lacks.
-    pub(crate) fn new(filter: &str, to: Option<&str>) -> Result<Self, String> {
+    pub(crate) fn new(filter: &str, to: Option<&str>) -> Result<Self, Diagnostic> {
         let results = results_of(to.unwrap_or(filter));
         let Some(to) = to.filter(|to| *to != filter) else {
             return Ok(Self { filter: filter.to_owned(), to: None, results });
@@ -44,8 +45,11 @@ impl TopicMap {
         let wildcards = filter.split('/').filter(|level| matches!(*level, "+" | "#")).count();
         let plain = to.split('/').map(|level| if matches!(level, "+" | "#") { "x" } else { level });
         topic::check_topic(&plain.collect::<Vec<_>>().join("/")).map_err(|error| match error {
-            topic::TopicError::Wildcard => format!("{to:?} has a wildcard inside a level: write {{1}} for the first"),
-            error => format!("{to:?} {error}"),
+            topic::TopicError::Wildcard => {
+                Diagnostic::new(format!("invalid pattern {to:?}: a wildcard must occupy an entire level"))
+                    .with_hint("use {1}, {2} and so on to insert a wildcard's match within a level")
+            }
+            error => format!("invalid pattern {to:?}: {error}").into(),
         })?;
         let mut next = 0..;
         let level = |level: &str| match level {
@@ -54,7 +58,7 @@ impl TopicMap {
         };
         let levels: Vec<Vec<Piece>> = to.split('/').map(level).collect();
         if levels.iter().flatten().any(|piece| matches!(piece, Piece::Match(index) if *index >= wildcards)) {
-            return Err(format!("{to:?} uses more wildcards than the {wildcards} of {filter:?}"));
+            return Err(format!("pattern {to:?} uses more wildcards than {filter:?}, which has {wildcards}").into());
         }
         Ok(Self { filter: filter.to_owned(), to: Some(levels), results })
     }
@@ -185,8 +189,13 @@ mod tests {
 
     #[test]
     fn a_wrong_pattern_is_refused_with_its_reason() {
-        for (to, words) in [("b/+/#", "more wildcards"), ("{0}", "more wildcards"), ("b#", "{1}"), ("", "is empty")] {
-            assert!(TopicMap::new("a/#", Some(to)).unwrap_err().contains(words), "{to}");
+        for (to, words) in
+            [("b/+/#", "more wildcards"), ("{0}", "more wildcards"), ("b#", "{1}"), ("", "must not be empty")]
+        {
+            assert!(
+                crate::bridge::with_inline_hint(&TopicMap::new("a/#", Some(to)).unwrap_err()).contains(words),
+                "{to}"
+            );
         }
     }
 

@@ -426,10 +426,9 @@ impl Triage {
             return;
         }
         let error = &self.last_error;
-        let problem = format!("{error}. No later message has been accepted, so the bridge keeps retrying");
+        let problem = format!("{error}; no later message has been accepted, so the bridge keeps retrying");
         if problems.insert(REJECTING.to_owned(), problem).is_none() {
-            let bridge = &self.bridge.name;
-            tracing::warn!(bridge, error, "remote is rejecting messages; keeping them in the outbox and backing off");
+            tracing::warn!(error, "remote is rejecting messages; keeping them in the outbox and backing off");
         }
     }
 

@@ -1,12 +1,12 @@
-// Dead band: passes a value on when it is far enough from the one that was passed on last, or when that was too long
-// ago.
+// Deadband filter: forwards a value only if it differs enough from the last forwarded value, or if that value is too
+// old.
 //
-// Change: the source, the member of the payload, the width of the band, the longest silence, where values go.
+// Change: the source, the payload field, the band width, the maximum time between outputs, and the output topic.
 //
 // In:  sensors/hall/humidity  {"percent": 41.0}, {"percent": 41.2}, {"percent": 42.1}
 // Out: slow/hall/humidity     {"percent": 41.0},                    {"percent": 42.1}
 //
-// Ignored: payloads without a number there.
+// Ignores payloads in which the field is not a number.
 
 rule("dead-band", "sensors/+/humidity", |msg| {
     let band = 1.0;

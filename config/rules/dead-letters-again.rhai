@@ -1,14 +1,14 @@
-// Dead letters once more: they go back into their queue, each time after a longer wait (1m, 5m, 30m, 2h). What fails
-// then too is left to people: it goes to a queue of its own.
+// Retries dead letters: puts each one back in its queue with an increasing delay (1m, 5m, 30m, 2h). Messages that still
+// fail are moved to a separate queue for manual review.
 //
-// Change: the queue, the waits, where it ends.
+// Change: the queue, the delays, and the final queue.
 //
 // In:  a dead letter of the queue `orders`
-// Out: the same message in `orders` after a minute, with the header `rounds: 1`; after the last wait it is in
+// Out: the same message in `orders` after a minute, with the header `rounds: 1`; after the last retry it goes to
 //      `orders-failed`
 //
-// All groups of the queue get it again. A header `rounds` that is no number of a round counts as none. Dead letters
-// have no dead letters of their own: should the rule fail, it tries again for a day.
+// Every consumer group of the queue receives the message again. An invalid `rounds` header is treated as 0. Dead-letter
+// queues have no dead-letter queue of their own, so if this rule fails, it retries for a day.
 
 let queue = "orders";
 let waits = ["1m", "5m", "30m", "2h"];

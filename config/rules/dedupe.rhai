@@ -1,13 +1,12 @@
-// Dedupe: what gateways send twice goes on once. Messages are the same when they have the same identifier, whichever
-// gateway they come by, or, without one, the same topic and payload.
+// Deduplication: drops messages that gateways send more than once. Messages are duplicates if they have the same ID,
+// regardless of the gateway. Messages without an ID are compared by topic and payload.
 //
-// Change: the source, the member that identifies a message, for how long it is known (at most 1024 at a time), where
-// messages go.
+// Change: the source, the ID field, how long IDs are kept (up to 1024 at a time), and the output topic.
 //
 // In:  gateway/7/up  {"id": "a1", "v": 1}, {"id": "a1", "v": 1}, {"id": "a2", "v": 1}
 // Out: once/7/up     {"id": "a1", "v": 1},                       {"id": "a2", "v": 1}
 //
-// Payloads of any kind go on.
+// Accepts payloads in any format.
 
 rule("dedupe", "gateway/#", |msg| {
     let known_for = "10m";

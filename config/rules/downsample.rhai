@@ -1,12 +1,12 @@
-// Downsampling: average, least and greatest of each minute in place of each value. Minutes are those of the clock, by
-// the time at which values were published. A minute goes out with the first value after it.
+// Downsampling: publishes the average, minimum and maximum for each minute instead of every value. Values are grouped
+// by publish time into clock minutes. A minute is published when the first value of a later minute arrives.
 //
-// Change: the source, the member of the payload, the length (in milliseconds), where averages go.
+// Change: the source, the payload field, the window length (in milliseconds), and the output topic.
 //
 // In:  fast/motor/current  {"ampere": 3.1}   (many times a second)
 // Out: slow/motor/current  {"average":3.05,"count":600,"max":3.4,"min":2.9,"time":"2026-11-28T20:15:00Z"}
 //
-// Ignored: payloads without a number there. When more wait than the rule can keep, the oldest are dropped.
+// Ignores payloads in which the field is not a number. If the rule's queue fills up, the oldest messages are dropped.
 
 rule("downsample", "fast/+/current", #{ overflow: "drop_oldest", max_messages: 10000 }, |msg| {
     let length = 60_000;

@@ -1,13 +1,14 @@
-// Fan-in: what many topics said last, as one object under one topic. It goes out at most once in the interval; what
-// came within it goes out with the first message after it.
+// Fan-in: combines the latest values of many topics into one object. Publishes at most once per interval; updates
+// during an interval are included when the next message arrives after it.
 //
-// Change: the source, which level names the place and which the quantity, the interval, where it goes.
+// Change: the source, the topic levels for the room and the measurement, the interval, and the output topic.
 //
 // In:  rooms/kitchen/temperature  21.5
 //      rooms/kitchen/humidity     40
 // Out: rooms-now/kitchen          {"humidity":40,"temperature":21.5}   (retained)
 //
-// What is not JSON is taken as text. An empty payload takes the quantity out. Ignored: payloads that are neither.
+// Payloads that are not JSON are treated as strings. An empty payload removes the measurement. Ignores payloads that
+// are not valid UTF-8.
 
 rule("fan-in", "rooms/+/+", |msg| {
     let interval = "5s";

@@ -1,12 +1,12 @@
-// Fan-out: one message for each member of an object, or each element of an array. All of them or none go out.
+// Fan-out: publishes one message for each object field or array element. The messages are published atomically.
 //
-// Change: the source, where the parts go.
+// Change: the source and the output topic.
 //
 // In:  batches/line1      {"speed": 1.5, "temperature": 61}
 // Out: parts/line1/speed  1.5
 //      parts/line1/temperature  61
 //
-// What a topic cannot have in it (`+`, `#`) is `_` there. Ignored: payloads that are no JSON object or array.
+// Wildcards (`+`, `#`) in field names are replaced with `_`. Ignores payloads that are not a JSON object or array.
 
 rule("fan-out", "batches/+", |msg| {
     let base = "parts/" + msg.level(1) + "/";

@@ -1,11 +1,11 @@
-// Flat JSON: one object without objects and arrays in it, for databases and dashboards that want columns.
+// Flattens nested JSON into a single-level object, for databases and dashboards that expect columns.
 //
-// Change: the source, what is between the names, where it goes.
+// Change: the source, the separator, and the output topic.
 //
 // In:  nested/pump   {"motor": {"rpm": 1480, "phases": [3.1, 3.0, 3.2]}, "on": true}
 // Out: flat/pump     {"motor_phases_0":3.1,"motor_phases_1":3,"motor_phases_2":3.2,"motor_rpm":1480,"on":true}
 //
-// Of two members that get the same name, one is left. Ignored: payloads that are no JSON object.
+// If two fields flatten to the same name, only one is kept. Ignores payloads that are not a JSON object.
 
 rule("flatten-json", "nested/#", |msg| {
     let separator = "_";

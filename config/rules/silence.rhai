@@ -1,11 +1,12 @@
-// Says which devices are there: `online` with a device's first message, `offline` when it has sent nothing for a time.
-// The messages are retained. Home Assistant takes the topic as `availability_topic` of the device's entities.
+// Device availability: publishes a retained `online` when a device starts sending, and `offline` when it goes silent.
+// In Home Assistant, use the output topic as the `availability_topic` of the device's entities.
 //
-// Change: LONGEST, which is best three times as long as the device's own interval; the topics.
-// In:  sensors/fridge/temperature {"celsius":4.5}, and then nothing
-// Out: availability/sensors/fridge/temperature online (retained), ten minutes later offline
+// Change: the topics, and LONGEST (three times the device's reporting interval works well).
 //
-// Any payload counts. Restarts of the broker do not: what it could not hear is no silence.
+// In:  sensors/fridge/temperature {"celsius":4.5}, then no more messages
+// Out: availability/sensors/fridge/temperature online (retained), then offline after ten minutes
+//
+// Any payload counts as activity. Broker downtime does not count as silence.
 
 const LONGEST = "10m";
 

@@ -1,5 +1,5 @@
-// Sparkplug to a table, as averages by the minute. Aliases are resolved by the births, and the timer closes a minute
-// also when no further message comes. This bridge writes the averages into PostgreSQL:
+// Computes per-minute averages of Sparkplug metrics. Aliases are resolved from birth messages, and a timer closes each
+// minute even if no more messages arrive. The following bridge writes the averages to PostgreSQL:
 //
 //     [bridges.history]
 //     address = "postgres://primer@localhost/plant"
@@ -7,13 +7,13 @@
 //     columns = { time = "json.time::timestamptz", metric = "json.key", average = "json.average::float8" }
 //     out = [{ topic = "averages/#" }]
 //
-// Change: the length (twice), and where averages go.
+// Change: the window length (in two places) and the output topic.
 //
-// In:  spBv1.0/plant/DDATA/gateway7/pump      (alias 3, the value 4.2)
+// In:  spBv1.0/plant/DDATA/gateway7/pump      (alias 3, value 4.2)
 // Out: averages/plant/gateway7/pump/Pressure  {"average":4.1,"count":60,"key":"plant/gateway7/pump/Pressure",...}
 //
-// Ignored: payloads that are no Sparkplug B, values that are no numbers or are historical, and aliases before their
-// first birth.
+// Ignores invalid Sparkplug B payloads, non-numeric and historical values, and aliases that no birth message has
+// defined yet.
 
 rule("sparkplug-averages", "spBv1.0/#", #{ every: "1m" }, |msg| {
     try {
@@ -22,7 +22,7 @@ rule("sparkplug-averages", "spBv1.0/#", #{ every: "1m" }, |msg| {
                 state.collect(metric.path, metric.value, "1m");
             }
         }
-    } catch (error) { if !error.contains("no Sparkplug") { throw; } }
+    } catch (error) { if !error.contains("invalid Sparkplug") { throw; } }
     for window in state.closed() { publish("averages/" + window.key, window); }
     ok
 });

@@ -1,19 +1,18 @@
-// Sparkplug 3.0: what makes the broker a "Sparkplug Aware MQTT Server" (chapter 10, conformance). The last birth
-// certificate of each edge node and of each device is kept as a retained message under `$sparkplug/certificates/`, as
-// it came. Death certificates get the time at which they are delivered: the will of an edge node has the one at which
-// it connected.
+// Makes the broker a "Sparkplug Aware MQTT Server" (Sparkplug 3.0, chapter 10). The latest birth certificate of each
+// edge node and device is retained, unmodified, under `$sparkplug/certificates/`. Death certificates are stamped with
+// the delivery time, because an edge node's will carries the time at which the node connected.
 //
-// Change: nothing, unless the namespace is another one. Who may publish to `$sparkplug/#` is for the access rules: no
-// client has to.
+// Change: nothing, unless you use a different namespace. Clients do not need to publish to `$sparkplug/#`, so you can
+// deny that in your access rules.
 //
-// In:  spBv1.0/plant/NBIRTH/gateway7                                (bytes of the birth certificate)
+// In:  spBv1.0/plant/NBIRTH/gateway7                                (birth certificate)
 // Out: $sparkplug/certificates/spBv1.0/plant/NBIRTH/gateway7        (the same bytes, retained)
 // In:  spBv1.0/plant/DBIRTH/gateway7/pump
 // Out: $sparkplug/certificates/spBv1.0/plant/DBIRTH/gateway7/pump   (the same bytes, retained)
 // In:  spBv1.0/plant/NDEATH/gateway7                                (timestamp, bdSeq)
-// Out: spBv1.0/plant/NDEATH/gateway7                                (the same, with the time of now)
+// Out: spBv1.0/plant/NDEATH/gateway7                                (same, with the current time)
 //
-// Ignored: births without a payload, which would take a certificate away.
+// Ignores births with an empty payload, which would delete the retained certificate.
 
 let certificate = |msg| {
     if msg.size > 0 {
@@ -25,9 +24,9 @@ let certificate = |msg| {
 rule("sparkplug-nbirth", "spBv1.0/+/NBIRTH/+", certificate);
 rule("sparkplug-dbirth", "spBv1.0/+/DBIRTH/+/+", certificate);
 
-// Payload.timestamp is field 1 of the message, a varint: the byte 08, then 7 bits a byte, the lowest first. Of a field
-// that is there twice, the last one counts, so the new one goes to the end; the old one, which encoders write first,
-// is left out.
+// Payload.timestamp is protobuf field 1: the tag byte 0x08, then a varint (7 bits per byte, lowest first). Encoders
+// write it first, so strip it from the start and append the new timestamp. If a field occurs twice, the last value
+// wins.
 rule("sparkplug-ndeath", "spBv1.0/+/NDEATH/+", #{ stage: "ingress" }, |msg| {
     let bytes = msg.payload;
     if bytes.len() > 1 && bytes[0] == 8 {

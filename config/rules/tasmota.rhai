@@ -1,8 +1,8 @@
-// Tasmota: telemetry, power states and presence as one message a quantity, `devices/NAME/...`, with the names in small
-// letters.
+// Tasmota: publishes telemetry, power state and presence as one message per measurement, under `devices/NAME/...`.
+// Measurement names are converted to lowercase.
 //
-// Change: `prefix`, and the sources where FullTopic is not `%prefix%/%topic%/`. With a table `devices` (devices.csv:
-// key,name) names can be looked up; see the commented line.
+// Change: `prefix`, and the sources if your FullTopic is not `%prefix%/%topic%/`. To rename devices, add a lookup table
+// (devices.csv with the columns key,name) and use the commented-out line in `device_of`.
 //
 // In:  tele/plug1/SENSOR  {"Time":"2026-11-28T20:15:00","AM2301":{"Temperature":21.5,"Humidity":40.1},"TempUnit":"C"}
 // Out: devices/plug1/am2301/temperature  21.5
@@ -16,8 +16,8 @@
 // In:  tele/plug1/LWT     Online
 // Out: devices/plug1/online       true   (retained)
 //
-// Left out: `Time`, units, and what a sensor could not read (null). Ignored: payloads of any other kind, and states of
-// power that are neither ON nor OFF.
+// Omits `Time`, units, and failed sensor readings (null). Ignores payloads in other formats, and power states other
+// than ON and OFF.
 
 let prefix = "devices/";
 
@@ -26,7 +26,7 @@ fn device_of(msg) {
     msg.level(1)
 }
 
-/// The name as levels of a topic.
+/// Converts a name to valid topic levels.
 fn topic_of(name) { regex_replace(name, "[+#\\x00]", "_").to_lower() }
 
 fn is_power(name) { regex_is_match(name, "^POWER[0-9]*$") }

@@ -1,11 +1,11 @@
-// Units: what American devices say, in metric units, under the same topic with `metric` before it.
+// Unit conversion: converts US units to metric, and republishes under the same topic prefixed with `metric/`.
 //
-// Change: the source, the members: the name that comes, the name that goes, how, and how many digits stay.
+// Change: the source, and for each field its input name, output name, conversion and precision.
 //
 // In:  yard/7         {"temp_f": 186.8, "pressure_psi": 100, "wind_mph": 10, "door": "open"}
 // Out: metric/yard/7  {"celsius":86,"door":"open","pressure_bar":6.89,"wind_kmh":16.1}
 //
-// A member that is no number stays as it is. Ignored: payloads that are no JSON object.
+// Non-numeric fields are left unchanged. Ignores payloads that are not a JSON object.
 
 rule("units", "yard/+", |msg| {
     let value = msg.json_or(());

@@ -1,8 +1,8 @@
-// Zigbee2MQTT: the state of a device or group as one message a quantity, `devices/NAME/...`, but only what has changed.
-// Presses of buttons and the like (`action`) go out each time, and not retained. Friendly names may have several levels
-// (`kitchen/window`).
+// Zigbee2MQTT: publishes the state of each device or group as one message per measurement, under `devices/NAME/...`.
+// Only changed values are published. Events such as button presses (`action`) are always published, and are not
+// retained. Friendly names can have several levels (`kitchen/window`).
 //
-// Change: `prefix`, the members that are left out.
+// Change: `prefix` and the list of omitted fields.
 //
 // In:  zigbee2mqtt/window  {"battery":97,"contact":false,"linkquality":116,"update":{"state":"idle"}}
 // Out: devices/window/battery  97
@@ -13,13 +13,12 @@
 // In:  zigbee2mqtt/window/availability  {"state":"online"}   (or: online)
 // Out: devices/window/online   true    (retained)
 //
-// Ignored: what the bridge says of itself, what others send to devices (`/set`, `/get`), and payloads that are no JSON
-// object.
+// Ignores bridge status messages, commands to devices (`/set`, `/get`), and payloads that are not a JSON object.
 
 let prefix = "devices/";
-let left_out = ["linkquality", "update", "update_available", "last_seen", "device", "elapsed"];
+let omitted = ["linkquality", "update", "update_available", "last_seen", "device", "elapsed"];
 
-/// The name as a level of a topic.
+/// Converts a name to a valid topic level.
 fn topic_of(name) { regex_replace(name, "[+#\\x00]", "_") }
 
 rule("zigbee2mqtt", "zigbee2mqtt/#", |msg| {
@@ -43,7 +42,7 @@ rule("zigbee2mqtt", "zigbee2mqtt/#", |msg| {
     let device = join(levels, "/");
     for name in value.keys() {
         let part = value[name];
-        if name in left_out || part == () { continue; }
+        if name in omitted || part == () { continue; }
         let topic = prefix + device + "/" + topic_of(name);
         if name == "action" || name.starts_with("action_") {
             if part != "" { publish(topic, to_json(part)); }

@@ -3,12 +3,13 @@
 use std::{collections::BTreeMap, fmt::Write, path::Path};
 
 use primer_bridge::{BridgeDefinition, Lazy, Mapping};
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize, de::IntoDeserializer};
 use serde_json::{Map, Value, json};
 use toml::{Spanned, de::DeValue};
 
 use crate::{
-    problem::{Origin, Problems, line_of},
+    problem::{Origin, Problems, did_you_mean, hinted, line_of},
     queues::table_key,
     suggestion::nearest,
 };
@@ -21,13 +22,13 @@ const LEADING: [&str; 4] = ["enabled", "address", "topic", "to"];
 
 /// Names of types in the errors of serde, with words for operators.
 const TYPES: [(&str, &str); 9] = [
-    ("expected usize", "expected a whole number"),
-    ("expected u16", "expected a whole number, 65535 at most"),
-    ("expected u8", "expected a small whole number"),
+    ("expected usize", "expected a non-negative integer"),
+    ("expected u16", "expected an integer from 0 to 65535"),
+    ("expected u8", "expected a small non-negative integer"),
     ("expected f64", "expected a number"),
     ("expected a boolean", "expected true or false"),
-    ("expected a sequence", "expected a list in brackets"),
-    ("expected path string", "expected a path in quotes"),
+    ("expected a sequence", "expected a list"),
+    ("expected path string", "expected a quoted path"),
     ("expected struct Lazy", r#"expected a table such as { messages = 10, age = "5m", idle = "60s" }"#),
     ("unknown variant", "unknown value"),
 ];
@@ -61,7 +62,7 @@ pub(crate) fn read(
     let origin = |at: usize| Origin::file(file, line_of(text, at));
     let Some(bridges) = table.get_ref().as_table().filter(|all| all.values().all(|one| one.get_ref().is_table()))
     else {
-        problems.fault(&origin(table.span().start), "bridges", "each bridge is a table with a name: [bridges.NAME]");
+        problems.fault(&origin(table.span().start), "bridges", "each bridge must be a table, such as [bridges.NAME]");
         return Vec::new();
     };
     let mut rules = Vec::new();
@@ -101,7 +102,11 @@ impl BridgeReader<'_> {
         if let Err(error) = definition.check(name) {
             let place = error.mapping.map_or_else(|| error.key.to_owned(), |at| format!("{}[{at}]", error.key));
             let key = if error.key == "name" { self.table } else { format!("{}.{}", self.table, error.key) };
-            self.problems.fault(self.places.get(&place).unwrap_or(&origin), key, error.why);
+            self.problems.fault(
+                self.places.get(&place).unwrap_or(&origin),
+                key,
+                Diagnostic { message: error.why, hint: error.hint },
+            );
             return None;
         }
         definition.resolve_files(self.file.parent().unwrap_or(Path::new("")));
@@ -109,10 +114,15 @@ impl BridgeReader<'_> {
     }
 
     /// Reads the mappings of one direction, and reports the faults of their keys.
-    fn mappings(&mut self, direction: &str, list: &DeValue<'_>) -> Result<Value, String> {
+    fn mappings(&mut self, direction: &str, list: &DeValue<'_>) -> Result<Value, Diagnostic> {
         let table = format!("{}.{direction}", self.table);
         let mut all = Vec::new();
-        let wrong = || format!("each mapping is a table in double brackets, [[{table}]], with topic = \"FILTER\"");
+        let wrong = || {
+            hinted(
+                "must be an array of tables",
+                format!("define each mapping as [[{table}]] with `topic = \"FILTER\"`"),
+            )
+        };
         for (index, mapping) in list.as_array().ok_or_else(wrong)?.iter().enumerate() {
             let fields = mapping.get_ref().as_table().ok_or_else(wrong)?;
             let place = self.origin(mapping.span().start);
@@ -127,7 +137,7 @@ impl BridgeReader<'_> {
                 }
             }
             if !one.contains_key("topic") && self.problems.faults.len() == faults {
-                let says = "it is missing: the filter of the topics, such as topic = \"sensors/#\"";
+                let says = hinted("missing required setting", "add a topic filter, such as `topic = \"sensors/#\"`");
                 self.problems.fault(&place, format!("{table}.topic"), says);
             }
             self.places.insert(format!("{direction}[{index}]"), place);
@@ -142,33 +152,37 @@ impl BridgeReader<'_> {
 }
 
 /// Returns a value without its places.
-fn plain(value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
-    Value::deserialize(value.clone().into_deserializer()).map_err(|error| error.message().to_owned())
+fn plain(value: &Spanned<DeValue<'_>>) -> Result<Value, Diagnostic> {
+    Value::deserialize(value.clone().into_deserializer()).map_err(|error| error.message().into())
 }
 
 /// Checks the name of a key of a bridge, and the type of the value.
 ///
 /// # Errors
 /// Returns the allowed keys or values, without any secret.
-pub fn check_key(key: &str, value: &Value) -> Result<(), String> {
+pub fn check_key(key: &str, value: &Value) -> Result<(), Diagnostic> {
     check_name(key, &BridgeDefinition::default()).map_err(|why| {
         let is_of_mapping = blank_mapping().is_some_and(|blank| check_name(key, &blank).is_ok());
-        if is_of_mapping { "it is a key of a mapping, in `out` or `in`".to_owned() } else { why }
+        if is_of_mapping {
+            hinted("only valid in a mapping", "move the setting into an `out` or `in` mapping")
+        } else {
+            why
+        }
     })?;
     if let Some(fields) = value.as_object().filter(|_| key == "lazy") {
-        fields.keys().try_for_each(|key| check_name(key, &Lazy::default()).map_err(|why| format!("{key}: {why}")))?;
+        fields.keys().try_for_each(|key| check_name(key, &Lazy::default()).map_err(|why| why.context(key)))?;
     }
     match (BridgeDefinition::deserialize(json!({key: value})), key) {
         (Ok(_), _) => Ok(()),
-        (Err(_), "password" | "sas_key") => Err("it is text in quotes".to_owned()),
-        (Err(_), "headers") => Err(r#"it is a table of texts, such as { Authorization = "Token ..." }"#.to_owned()),
+        (Err(_), "password" | "sas_key") => Err("must be a quoted string".into()),
+        (Err(_), "headers") => Err(r#"must be a table of strings, such as { Authorization = "Token ..." }"#.into()),
         (Err(error), _) => Err(in_words(&error)),
     }
 }
 
-fn check_mapping_key(key: &str, value: &Value) -> Result<(), String> {
+fn check_mapping_key(key: &str, value: &Value) -> Result<(), Diagnostic> {
     check_name(key, &blank_mapping()).map_err(|why| match check_name(key, &BridgeDefinition::default()) {
-        Ok(()) => "it is a key of the bridge: move the line above the first mapping".to_owned(),
+        Ok(()) => hinted("not valid in a mapping", "this is a bridge setting; move it above the first mapping"),
         Err(_) => why,
     })?;
     let mut one = json!({"topic": ""});
@@ -181,25 +195,25 @@ fn blank_mapping() -> Option<Mapping> {
 }
 
 /// Checks that `example` has a field with the name `key`.
-fn check_name(key: &str, example: &impl Serialize) -> Result<(), String> {
+fn check_name(key: &str, example: &impl Serialize) -> Result<(), Diagnostic> {
     let fields = serde_json::to_value(example).unwrap_or_default();
     let known: Vec<&str> = fields.as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect();
     if known.contains(&key) {
         return Ok(());
     }
     if let Some(new) = primer_core::renamed_settings::setting(key).filter(|new| known.contains(new)) {
-        return Err(format!("this key is now called `{new}`"));
+        return Err(format!("setting was renamed to `{new}`").into());
     }
     // mosquitto has many of these keys with a prefix.
     let bare = key.trim_start_matches("bridge_").trim_start_matches("remote_");
     Err(match nearest(bare, known.iter().copied()) {
-        Some(meant) => format!("there is no such key; did you mean `{meant}`?"),
-        None => format!("there is no such key; there are {}", known.join(", ")),
+        Some(meant) => did_you_mean("unknown setting", meant),
+        None => hinted("unknown setting", format!("valid settings are {}", known.join(", "))),
     })
 }
 
-fn in_words(error: &serde_json::Error) -> String {
-    TYPES.iter().fold(error.to_string(), |text, (name, words)| text.replace(name, words))
+fn in_words(error: &serde_json::Error) -> Diagnostic {
+    TYPES.iter().fold(error.to_string(), |text, (name, words)| text.replace(name, words)).into()
 }
 
 /// Returns the keys that differ from their defaults as the tables of a TOML file, with the secrets of `definition`.

@@ -2,7 +2,10 @@
 
 use std::{path::Path, time::Duration};
 
-use crate::{Flags, Settings, explain, testing::FakeMachine};
+use crate::{
+    Flags, Settings, explain,
+    testing::{FakeMachine, problem_lines},
+};
 
 const CLOUD: &str = r#"[bridges.cloud]
 address = ["mqtts://one.example", "wss://two.example/mqtt?token=secret"]
@@ -57,32 +60,38 @@ fn an_included_file_replaces_a_bridge_and_its_paths_begin_at_its_folder() {
 #[test]
 fn a_fault_names_its_line_its_key_and_the_allowed_values() {
     for (rest, fault) in [
-        ("rtae = 5", "3: bridges.b.rtae: there is no such key; did you mean `rate`?"),
-        ("bridge_cafile = \"c\"", "3: bridges.b.bridge_cafile: there is no such key; did you mean `cafile`?"),
-        ("colour = 1", "3: bridges.b.colour: there is no such key; there are "),
-        ("topic = \"#\"", "3: bridges.b.topic: it is a key of a mapping"),
-        ("stamp = \"yes\"", "3: bridges.b.stamp: invalid type: string \"yes\", expected true or false"),
-        ("receive_maximum = 70000", "3: bridges.b.receive_maximum: invalid value: integer `70000`, expected a whole"),
+        ("rtae = 5", "3: bridges.b.rtae: unknown setting\nhint: did you mean `rate`?"),
+        ("bridge_cafile = \"c\"", "3: bridges.b.bridge_cafile: unknown setting\nhint: did you mean `cafile`?"),
+        ("colour = 1", "3: bridges.b.colour: unknown setting\nhint: valid settings are "),
+        ("topic = \"#\"", "3: bridges.b.topic: only valid in a mapping"),
+        ("timestamp = \"yes\"", "3: bridges.b.timestamp: invalid type: string \"yes\", expected true or false"),
+        ("receive_maximum = 70000", "3: bridges.b.receive_maximum: invalid value: integer `70000`, expected an int"),
         ("overflow = \"drop\"", "3: bridges.b.overflow: unknown value `drop`, expected `drop_oldest` or `reject`"),
-        ("ttl = \"soon\"", "3: bridges.b.ttl: `soon` is not a time"),
-        ("\nhold = \"1m\"", "4: bridges.b.hold: it is 0s to 10s"),
-        ("lazy = { idel = 5 }", "3: bridges.b.lazy: idel: there is no such key; did you mean `idle`?"),
+        ("ttl = \"soon\"", "3: bridges.b.ttl: invalid duration \"soon\""),
+        ("\nwait_for_remote = \"1m\"", "4: bridges.b.wait_for_remote: must be between 0s and 10s, got 1m"),
+        ("lazy = { idel = 5 }", "3: bridges.b.lazy: idel: unknown setting\nhint: did you mean `idle`?"),
         ("lazy = true", "3: bridges.b.lazy: invalid type: boolean `true`, expected a table such as"),
-        ("password = 4711", "3: bridges.b.password: it is text in quotes"),
-        ("headers = { Key = 4711 }", "3: bridges.b.headers: it is a table of texts"),
-        ("[bridges.b.out]\ntopic = \"#\"", "3: bridges.b.out: each mapping is a table in double brackets"),
-        ("out = [\"#\"]", "3: bridges.b.out: each mapping is a table"),
-        ("[[bridges.b.in]]\nto = \"a\"", "3: bridges.b.in.topic: it is missing"),
-        ("[[bridges.b.in]]\ntopik = \"a\"", "4: bridges.b.in.topik: there is no such key; did you mean `topic`?"),
-        ("[[bridges.b.in]]\ntopic = \"a\"\nrate = 5", "5: bridges.b.in.rate: it is a key of the bridge"),
-        ("[[bridges.b.out]]\ntopic = \"a\"\n[[bridges.b.out]]\ntopic = \"b\"\nqos = 3", "5: bridges.b.out: \"b\": qos"),
-        ("[bridges.c]", "3: bridges.c.address: a bridge has 1 to 16 addresses"),
-        ("[bridges.\"a/b\"]", "3: bridges.\"a/b\": the name of a bridge has"),
-        ("[bridge.c]", "3: bridge: there is no such table; did you mean `bridges`?"),
+        ("password = 4711", "3: bridges.b.password: must be a quoted string"),
+        ("headers = { Key = 4711 }", "3: bridges.b.headers: must be a table of strings"),
+        (
+            "[bridges.b.out]\ntopic = \"#\"",
+            "3: bridges.b.out: must be an array of tables\nhint: define each mapping as [[",
+        ),
+        ("out = [\"#\"]", "3: bridges.b.out: must be an array of tables"),
+        ("[[bridges.b.in]]\nto = \"a\"", "3: bridges.b.in.topic: missing required setting"),
+        ("[[bridges.b.in]]\ntopik = \"a\"", "4: bridges.b.in.topik: unknown setting\nhint: did you mean `topic`?"),
+        ("[[bridges.b.in]]\ntopic = \"a\"\nrate = 5", "5: bridges.b.in.rate: not valid in a mapping"),
+        (
+            "[[bridges.b.out]]\ntopic = \"a\"\n[[bridges.b.out]]\ntopic = \"b\"\nqos = 3",
+            "5: bridges.b.out: \"b\": `qos`",
+        ),
+        ("[bridges.c]", "3: bridges.c.address: must have 1 to 16 addresses"),
+        ("[bridges.\"a/b\"]", "3: bridges.\"a/b\": bridge name must be"),
+        ("[bridge.c]", "3: bridge: unknown table\nhint: did you mean `bridges`?"),
     ] {
         let why = load(&format!("[bridges.b]\naddress = \"mqtt://h\"\n{rest}")).unwrap_err();
         assert!(why.starts_with(&format!("primer.toml:{fault}")), "{rest}\n{why}");
-        assert!(why.lines().count() == 1 && !why.contains("4711"), "{rest}\n{why}");
+        assert!(problem_lines(&why).len() == 1 && !why.contains("4711"), "{rest}\n{why}");
     }
     assert!(load("[bridges]\naddress = \"mqtt://h\"").unwrap_err().contains("[bridges.NAME]"));
 }
@@ -109,19 +118,17 @@ fn a_key_is_explained_with_its_line_or_its_default() {
     assert_eq!(of_key("bridges.cloud.ttl").unwrap(), "bridges.cloud.ttl = -  # default\n");
     assert!(!explain::overview(&settings, false).contains("keep_alive"));
     assert!(of_key("bridges.other").is_none());
-    assert!(explain::unknown(&settings, "bridges.other").contains("docs/reference/bridges.md"));
+    assert!(explain::unknown(&settings, "bridges.other").hint.unwrap().contains("docs/reference/bridges.md"));
 }
 
 #[test]
 fn a_reload_takes_each_change_and_names_the_keys() {
     let none = load("").unwrap();
     let old = load(CLOUD).unwrap();
-    let new = load(&CLOUD.replace("password = \"secret\"", "password = \"other\"\nstamp = true")).unwrap();
-    for (from, to, says) in [
-        (&none, &old, "it is new"),
-        (&old, &new, "it has new values of password, stamp"),
-        (&old, &none, "it is taken away"),
-    ] {
+    let new = load(&CLOUD.replace("password = \"secret\"", "password = \"other\"\ntimestamp = true")).unwrap();
+    for (from, to, says) in
+        [(&none, &old, "added"), (&old, &new, "changed password, timestamp"), (&old, &none, "removed")]
+    {
         let [difference] = &from.differences(to)[..] else { panic!("{says}") };
         assert!(difference.is_live && difference.name == "bridges.cloud" && difference.says.starts_with(says));
     }

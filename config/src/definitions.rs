@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use primer::internal::frontend::Settings;
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, de::IntoDeserializer};
 use serde_json::{Map, Value};
 use toml::{
@@ -39,15 +40,15 @@ impl Table<'_> {
     }
 
     /// Reports the fault of a setting at its line, or at that of the table if the setting is not given.
-    pub(crate) fn report(&self, setting: &str, why: String, problems: &mut Problems) {
+    pub(crate) fn report(&self, setting: &str, why: impl Into<Diagnostic>, problems: &mut Problems) {
         let given = self.settings.keys().find(|key| **key.get_ref() == *setting);
         let at = given.map_or(self.at, |key| key.span().start);
         problems.fault(&Origin::file(self.file, line_of(self.text, at)), format!("{}.{setting}", self.name), why);
     }
 }
 
-fn json_of(value: &Spanned<DeValue<'_>>) -> Result<Value, String> {
-    Value::deserialize(value.clone().into_deserializer()).map_err(|error| error.message().to_owned())
+fn json_of(value: &Spanned<DeValue<'_>>) -> Result<Value, Diagnostic> {
+    Value::deserialize(value.clone().into_deserializer()).map_err(|error| error.message().into())
 }
 
 /// Formats the settings of a definition as lines of TOML.

@@ -101,7 +101,7 @@ impl Effective {
             effective.entries.insert(setting.name, entry);
         }
         if effective.listeners.len() > LISTENERS_MAX {
-            let says = format!("there are {} of them; {LISTENERS_MAX} at most", effective.listeners.len());
+            let says = format!("at most {LISTENERS_MAX} listeners are allowed, got {}", effective.listeners.len());
             problems.fault(&Origin::Default, "listeners", says);
         }
         effective.default_listener(&layers.shortcuts);

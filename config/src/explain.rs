@@ -1,13 +1,14 @@
 //! Describes the effective configuration: single keys with their origins, and the whole as TOML.
 
 use primer_core::quantity::{size_text, time_text};
+use primer_diagnostic::Diagnostic;
 use std::fmt::Write;
 
 use crate::{
     Settings, bridges, definitions,
     effective::Entry,
     mosquitto,
-    problem::Origin,
+    problem::{Origin, did_you_mean, hinted},
     queues::{key_of, table_key},
     schema::{Default, FlagArgument, Transport, variable_of},
     suggestion::nearest,
@@ -30,7 +31,7 @@ pub fn key(settings: &Settings, name: &str) -> Option<String> {
         return Some(text);
     }
     if let Some(keys) = mosquitto::keys_of(name).filter(|keys| !keys.is_empty()) {
-        let head = format!("mosquitto's {name} is {} here\n", keys.join(" and "));
+        let head = format!("mosquitto's {name} corresponds to {}\n", keys.join(" and "));
         let entries =
             keys.iter().filter_map(|key| settings.effective.get(key).map(|entry| about(settings, key, entry)));
         return Some(entries.fold(head, |text, about| text + &about));
@@ -48,24 +49,24 @@ pub fn key(settings: &Settings, name: &str) -> Option<String> {
 
 /// Returns the message for a name that is neither a key nor a table.
 #[must_use]
-pub fn unknown(settings: &Settings, name: &str) -> String {
+pub fn unknown(settings: &Settings, name: &str) -> Diagnostic {
     let names: Vec<String> = settings.effective.entries().map(|(name, _)| name).collect();
     if name.split('.').next() == Some("bridges") {
-        return "the configuration has no such bridge or key; docs/reference/bridges.md has all keys".to_owned();
+        return hinted("unknown bridge or bridge setting", "see docs/reference/bridges.md for all bridge settings");
     }
     if let Some(why) = mosquitto::why_none(name) {
-        return format!("it is mosquitto's, and there is no such key: {why}");
+        return hinted("this mosquitto option has no equivalent setting", why);
     }
     let having = Transport::ALL.iter().filter(|transport| transport.keys().any(|key| key.name == name));
     let kinds = Vec::from_iter(having.map(|transport| format!("listeners.{}.NAME.{name}", transport.name())));
     if !kinds.is_empty() {
-        return format!("it is a key of listeners, and there is none that has it: {}", kinds.join(", "));
+        return hinted("no configured listener has this setting", format!("it is available as {}", kinds.join(", ")));
     }
     let last = name.rsplit('.').next().unwrap_or(name);
     let by_last = names.iter().find(|known| known.ends_with(&format!(".{last}"))).map(String::as_str);
     match nearest(name, names.iter().map(String::as_str)).or(by_last) {
-        Some(meant) => format!("there is no such key; did you mean `{meant}`?"),
-        None => "there is no such key; `primer config explain --all` lists all keys".to_owned(),
+        Some(meant) => did_you_mean("unknown setting", meant),
+        None => hinted("unknown setting", "run `primer config explain --all` to list all settings"),
     }
 }
 
@@ -172,17 +173,17 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
             "option",
             &match flag.argument {
                 FlagArgument::Value(value) => format!("--{} {value}", flag.long),
-                FlagArgument::Nothing { value, .. } => format!("--{} (for {value})", flag.long),
+                FlagArgument::Nothing { value, .. } => format!("--{} (sets it to {value})", flag.long),
             },
         );
     }
     let long = variable_of(name);
     let mut variables = key.variable.map_or_else(|| long.clone(), |short| format!("{long}, {short}"));
     if key.is_secret() {
-        let _ = write!(variables, "; with the suffix _FILE, the path of a file with one value per line");
+        let _ = write!(variables, " (append _FILE to read from a file with one value per line)");
     }
     line("variable", &variables);
-    line("reload", if key.is_live { "takes a new value" } else { "changes nothing: a new value needs a restart" });
+    line("reload", if key.is_live { "changes apply on reload" } else { "changes require a restart" });
     let _ = writeln!(text, "  {}", key.doc);
     text
 }
@@ -191,15 +192,15 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
 fn in_force(settings: &Settings, name: &str) -> String {
     let broker = &settings.broker;
     match name {
-        "node.memory_limit" => format!("; here it is {}", size_text(broker.node.memory_bytes_max as u64)),
+        "node.memory_limit" => format!(" (effective value: {})", size_text(broker.node.memory_bytes_max as u64)),
         "storage.disk_limit" => broker
             .data
             .as_ref()
-            .map_or_else(String::new, |data| format!("; here it is {}", size_text(data.store.budget_bytes))),
-        "access.allow_anonymous" => format!("; here it is {}", settings.access.allow_anonymous),
+            .map_or_else(String::new, |data| format!(" (effective value: {})", size_text(data.store.budget_bytes))),
+        "access.allow_anonymous" => format!(" (effective value: {})", settings.access.allow_anonymous),
         "mqtt.max_session_expiry" if broker.protocol.session_expiry_max_s != u32::MAX => {
             let time = std::time::Duration::from_secs(broker.protocol.session_expiry_max_s.into());
-            format!("; here it is {}", time_text(time))
+            format!(" (effective value: {})", time_text(time))
         }
         _ => String::new(),
     }

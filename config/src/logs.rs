@@ -7,7 +7,7 @@ use toml::{Spanned, de::DeValue};
 
 use crate::{
     definitions::Table,
-    problem::{Origin, Problems, line_of},
+    problem::{Origin, Problems, hinted, line_of},
     queues::table_key,
 };
 
@@ -29,7 +29,7 @@ pub(crate) fn read(
         problems.fault(
             &origin(table.span().start),
             "logs",
-            "each log is a table, [logs.NAME]; the level of messages is in [log]",
+            hinted("each log must be a table, such as [logs.NAME]", "to configure logging, use [log] instead"),
         );
         return Vec::new();
     };

@@ -3,7 +3,10 @@
 use std::path::Path;
 
 use super::{FileCopy, Service, import, import_for};
-use crate::{Flags, testing::FakeMachine};
+use crate::{
+    Flags,
+    testing::{FakeMachine, problem_lines},
+};
 
 fn imported(text: &str) -> (String, String) {
     let machine = FakeMachine::default().file("m.conf", text);
@@ -11,7 +14,7 @@ fn imported(text: &str) -> (String, String) {
     let notes: Vec<String> = imported.notes.iter().map(ToString::to_string).collect();
     let body: Vec<&str> = imported.toml.lines().filter(|line| !line.starts_with('#') && !line.is_empty()).collect();
     for note in &notes {
-        assert!(imported.toml.contains(&format!("# {note}\n")), "the file does not say {note}");
+        assert!(imported.toml.contains(&format!("# {}\n", note.replace('\n', "\n# "))), "the file does not say {note}");
     }
     (body.join("\n"), notes.join("\n"))
 }
@@ -118,9 +121,9 @@ fn listeners_and_who_they_let_in_are_taken_over() {
             "per_listener_settings true\nlistener 1883 127.0.0.1\nallow_anonymous true\n\
              listener 8084\nprotocol websockets\n\
              certfile /c\nkeyfile /k\nallow_anonymous false\npassword_file /p",
-            "[listeners.tcp.1883]\nbind = \"127.0.0.1:1883\"\nown_access = true\nallow_anonymous = true\n\
+            "[listeners.tcp.1883]\nbind = \"127.0.0.1:1883\"\nseparate_access = true\nallow_anonymous = true\n\
              [listeners.wss.8084]\nbind = \":8084\"\npath = \"*\"\ncertfile = \"/c\"\nkeyfile = \"/k\"\n\
-             password_file = \"/p\"\nown_access = true\nallow_anonymous = false",
+             password_file = \"/p\"\nseparate_access = true\nallow_anonymous = false",
         ),
     ]);
 }
@@ -129,22 +132,28 @@ fn listeners_and_who_they_let_in_are_taken_over() {
 fn what_has_no_counterpart_is_noted_with_its_line() {
     for (text, note) in [
         ("\nautosave_interval 60", "m.conf:2: autosave_interval: Primer writes each message"),
-        ("plugin /usr/lib/x.so\nplugin_opt_password secret", "m.conf:1: plugin: Primer cannot load"),
+        (
+            "plugin /usr/lib/x.so\nplugin_opt_password secret",
+            "m.conf:1: plugin: listeners disabled: Primer cannot load",
+        ),
         ("upgrade_outgoing_qos true", "m.conf:1: upgrade_outgoing_qos: messages are delivered at the lower"),
-        ("log_dest file /var/log/m.log", "m.conf:1: log_dest: the log goes to stderr"),
-        ("log_type warning", "m.conf:1: log_type: clients that are refused, and where"),
-        ("persistence true", "m.conf:1: persistence: Primer uses a directory of its own. Stop mosquitto"),
-        ("listener 1883", "m.conf:1: listener: mosquitto 2 lets nobody in"),
-        ("listener 1883 eth0.example", "m.conf:1: listener: `eth0.example` is no IP address; the listener is left out"),
-        ("listener 1883\nmount_point a/", "m.conf:2: mount_point: topics cannot be moved"),
-        ("listener 8883\ncafile /ca", "m.conf:2: cafile: the listener has no certificate and key"),
-        ("listener 8883\ncapath /ca", "m.conf:2: capath: no client has to show a certificate"),
-        ("listener 80\nprotocol http_api", "m.conf:2: protocol: a listener that speaks http_api is not there"),
-        ("listener 1883\nenable_proxy_protocol 2", "m.conf:2: enable_proxy_protocol: name your proxies"),
-        ("listener 1\nlistener 2\nmax_qos 1", "m.conf:3: max_qos: mqtt.max_qos is for all listeners"),
-        ("listener 8883\ncertfile c\nkeyfile /k", "m.conf:2: certfile: a relative path is taken from the folder"),
+        ("log_dest file /var/log/m.log", "m.conf:1: log_dest: Primer logs to stderr"),
+        ("log_type warning", "m.conf:1: log_type: `log.level` is set to info"),
+        ("persistence true", "m.conf:1: persistence: Primer uses its own data directory\nhint: stop mosquitto"),
+        ("listener 1883", "m.conf:1: listener: listener disabled: it has no users"),
+        ("listener 1883 eth0.example", "m.conf:1: listener: listener skipped: \"eth0.example\" is not an IP address"),
+        ("listener 1883\nmount_point a/", "m.conf:2: mount_point: listener disabled: mount points are not supported"),
+        ("listener 8883\ncafile /ca", "m.conf:2: cafile: ignored because the listener does not use TLS"),
+        ("listener 8883\ncapath /ca", "m.conf:2: capath: client certificates are not required"),
+        (
+            "listener 80\nprotocol http_api",
+            "m.conf:2: protocol: listener skipped: protocol \"http_api\" is not supported",
+        ),
+        ("listener 1883\nenable_proxy_protocol 2", "m.conf:2: enable_proxy_protocol: all addresses are trusted"),
+        ("listener 1\nlistener 2\nmax_qos 1", "m.conf:3: max_qos: `mqtt.max_qos` applies to all listeners"),
+        ("listener 8883\ncertfile c\nkeyfile /k", "m.conf:2: certfile: relative paths are resolved against"),
         ("listener 8883\ncertfile /c\nkeyfile /k\ntls_version tlsv1.1", "m.conf:4: tls_version: TLS 1.2 is the oldest"),
-        ("max_queued_messages 100", "mosquitto drops the newest message, Primer the oldest"),
+        ("max_queued_messages 100", "Primer drops the oldest message instead of the newest"),
     ] {
         let notes = imported(text).1;
         assert!(notes.contains(note), "{text}\n{notes}");
@@ -155,49 +164,61 @@ fn what_has_no_counterpart_is_noted_with_its_line() {
 #[test]
 fn lines_that_are_wrong_are_faults() {
     for (text, fault) in [
-        ("\nlistener abc", "m.conf:2: listener: `abc` is no port: a number from 0 to 65535"),
-        ("port 70000", "m.conf:1: port: `70000` is no port"),
-        ("max_qos 3", "m.conf:1: max_qos: 3 is too much"),
-        ("max_inflight_messages many", "m.conf:1: max_inflight_messages: `many` is not a whole number"),
-        ("retain_available perhaps", "m.conf:1: retain_available: `perhaps` is not true or false"),
-        ("persistent_client_expiration 5", "m.conf:1: persistent_client_expiration: `5` is no time"),
-        ("persistence maybe", "m.conf:1: persistence: `maybe` is not true or false"),
-        ("message_size_limit -1", "m.conf:1: message_size_limit: `-1` is no number of bytes"),
-        ("include_dir /none", "m.conf:1: include_dir: cannot read /none"),
-        ("clientid_prefixes a-", "m.conf:1: clientid_prefixes: it keeps clients out"),
+        ("\nlistener abc", "m.conf:2: listener: must be a port number from 0 to 65535, got \"abc\""),
+        ("port 70000", "m.conf:1: port: must be a port number from 0 to 65535, got \"70000\""),
+        ("max_qos 3", "m.conf:1: max_qos: must be an integer from 0 to 2, got 3"),
+        ("max_inflight_messages many", "m.conf:1: max_inflight_messages: must be an integer from 1 to 65,535"),
+        ("retain_available perhaps", "m.conf:1: retain_available: must be true or false, got \"perhaps\""),
+        (
+            "persistent_client_expiration 5",
+            "m.conf:1: persistent_client_expiration: must be a number followed by h, d, w, m or y",
+        ),
+        ("persistence maybe", "m.conf:1: persistence: must be true or false, got \"maybe\""),
+        ("message_size_limit -1", "m.conf:1: message_size_limit: must be a number of bytes, got \"-1\""),
+        ("include_dir /none", "m.conf:1: include_dir: failed to read /none"),
+        ("clientid_prefixes a-", "m.conf:1: clientid_prefixes: not supported"),
         (
             "\nalow_anonymous true",
-            "m.conf:2: alow_anonymous: mosquitto has no such word; did you mean `allow_anonymous`?",
+            "m.conf:2: alow_anonymous: unknown mosquitto option\nhint: did you mean `allow_anonymous`?",
         ),
-        ("bridge_cafiel /x", "m.conf:1: bridge_cafiel: mosquitto has no such word; did you mean `bridge_cafile`?"),
-        ("some_other_thing 1", "m.conf:1: some_other_thing: mosquitto has no such word: take the line out"),
-        ("max_connections 1 2\n", "m.conf:1: max_connections: `1 2` is not"),
+        ("bridge_cafiel /x", "m.conf:1: bridge_cafiel: unknown mosquitto option\nhint: did you mean `bridge_cafile`?"),
+        ("some_other_thing 1", "m.conf:1: some_other_thing: unknown mosquitto option\nhint: remove the line"),
+        ("max_connections 1 2\n", "m.conf:1: max_connections: must be an integer of at least 1, got \"1 2\""),
     ] {
         let machine = FakeMachine::default().file("m.conf", text);
         let faults = import(Path::new("m.conf"), &machine).map(|it| it.toml).unwrap_err().to_string();
         assert!(faults.contains(fault), "{text}\n{faults}");
-        assert!(!faults.lines().any(|line| !line.starts_with("m.conf:")), "{faults}");
+        assert!(problem_lines(&faults).iter().all(|line| line.starts_with("m.conf:")), "{faults}");
     }
     let faults = import(Path::new("none.conf"), &FakeMachine::default()).map(|it| it.toml).unwrap_err().to_string();
-    assert!(faults.starts_with("none.conf: cannot read it"), "{faults}");
+    assert!(faults.starts_with("none.conf: failed to read file"), "{faults}");
 }
 
 #[test]
 fn what_would_be_less_safe_is_off() {
     const TLS: &str = "listener 8883\ncertfile /c\nkeyfile /k\n";
     for (text, word) in [
-        ("psk_file /p\nlistener 8883\npsk_hint x".to_owned(), "psk_hint: TLS by pre-shared keys is not there"),
-        ("listener 8883\npsk_hint x\nuse_identity_as_username true".to_owned(), "in the clear, so it is off; give it"),
-        ("per_listener_settings TRUE\nlistener 8883\npsk_file /p".to_owned(), "m.conf:3: psk_file: TLS by"),
-        ("psk_hint x\nport 8883".to_owned(), "m.conf:1: psk_hint: TLS by"),
-        ("listener 8883\nprotocol websockets\npsk_hint x".to_owned(), "m.conf:3: psk_hint: TLS by"),
-        ("psk_hint x".to_owned(), "m.conf:1: psk_hint: TLS by"),
-        ("listener 8883\ncertfile /c".to_owned(), "m.conf:2: certfile: there is no keyfile"),
-        ("listener 8883\nkeyfile /c".to_owned(), "m.conf:2: keyfile: there is no certfile"),
-        ("listener 1883\nuse_identity_as_username 1".to_owned(), "m.conf:2: use_identity_as_username: without a"),
+        ("psk_file /p\nlistener 8883\npsk_hint x".to_owned(), "psk_hint: listener disabled: TLS-PSK is not supported"),
+        (
+            "listener 8883\npsk_hint x\nuse_identity_as_username true".to_owned(),
+            "is not supported\nhint: set `certfile`",
+        ),
+        (
+            "per_listener_settings TRUE\nlistener 8883\npsk_file /p".to_owned(),
+            "m.conf:3: psk_file: listener disabled: TLS-PSK",
+        ),
+        ("psk_hint x\nport 8883".to_owned(), "m.conf:1: psk_hint: listener disabled: TLS-PSK"),
+        ("listener 8883\nprotocol websockets\npsk_hint x".to_owned(), "m.conf:3: psk_hint: listener disabled: TLS-PSK"),
+        ("psk_hint x".to_owned(), "m.conf:1: psk_hint: listener disabled: TLS-PSK"),
+        ("listener 8883\ncertfile /c".to_owned(), "m.conf:2: certfile: listener disabled: TLS requires a private key"),
+        ("listener 8883\nkeyfile /c".to_owned(), "m.conf:2: keyfile: listener disabled: TLS requires a certificate"),
+        (
+            "listener 1883\nuse_identity_as_username 1".to_owned(),
+            "m.conf:2: use_identity_as_username: listener disabled: client cert",
+        ),
         ("listener 1883\nconnection b\naddress h\nrequire_certificate true".to_owned(), "m.conf:4: require_cert"),
-        (format!("{TLS}capath /x\nrequire_certificate true"), "m.conf:4: capath: a folder of authorities"),
-        (format!("{TLS}tls_keyform engine"), "m.conf:4: tls_keyform: a key that is no PEM"),
+        (format!("{TLS}capath /x\nrequire_certificate true"), "m.conf:4: capath: listener disabled: CA directories"),
+        (format!("{TLS}tls_keyform engine"), "m.conf:4: tls_keyform: listener disabled: only PEM"),
         ("listener 1883\nmount_point a/".to_owned(), "m.conf:2: mount_point: "),
         ("listener 1883\nbind_interface eth0".to_owned(), "m.conf:2: bind_interface: "),
         ("listener 1883\nsocket_domain ipv6".to_owned(), "m.conf:2: socket_domain: "),
@@ -225,7 +246,7 @@ fn the_listeners_of_an_unknown_plugin_are_off() {
         for rest in ["", "\nallow_anonymous true\nlistener 1883", "\npassword_file /p\nlistener 1883"] {
             let (toml, notes) = imported(&format!("{plugin}{rest}"));
             assert_eq!(toml.matches("]\nenabled = false").count(), toml.matches("[listeners.").count(), "{toml}");
-            assert!(toml.contains("[listeners.") && notes.contains("its listeners are off"), "{toml}\n{notes}");
+            assert!(toml.contains("[listeners.") && notes.contains("listeners disabled"), "{toml}\n{notes}");
         }
     }
     let each = "listener 1\nallow_anonymous true\nplugin /x.so\nlistener 2\nallow_anonymous true";
@@ -265,16 +286,17 @@ fn what_behaves_differently_comes_first() {
     let machine = FakeMachine::default().file("m.conf", text);
     let imported = import(Path::new("m.conf"), &machine).unwrap();
     let told = imported.told();
-    let begun: Vec<&str> = told.lines().map(|line| line.split(": ").nth(1).unwrap_or(line)).collect();
+    let begun: Vec<&str> =
+        problem_lines(&told).into_iter().map(|line| line.split(": ").nth(1).unwrap_or(line)).collect();
     assert_eq!(
         begun,
         [
-            "What behaves differently:",
+            "Differences from mosquitto:",
             "bridge_psk",
             "allow_zero_length_clientid",
-            "Good to know:",
+            "Notes:",
             "max_queued_messages",
-            "What is not needed:",
+            "Options that are no longer needed:",
             "autosave_interval",
             "log_dest"
         ]

@@ -1,9 +1,11 @@
-//! Origins of values, and problems with them. A problem is one line with its place, its key and the allowed values.
+//! Origins of values, and problems with them. A problem prints as one line, plus a line for its hint.
 
 use std::{
     fmt,
     path::{Path, PathBuf},
 };
+
+use primer_diagnostic::Diagnostic;
 
 use crate::limits::FAULTS_SHOWN_MAX;
 
@@ -52,17 +54,37 @@ pub struct Problem {
     pub key: String,
     /// Description of the problem and of the allowed values.
     pub says: String,
+    /// What the user can do about the problem.
+    pub hint: Option<String>,
+}
+
+impl Problem {
+    /// Creates a problem from a message, or from a [`Diagnostic`] with a hint.
+    pub fn new(origin: Origin, key: impl Into<String>, says: impl Into<Diagnostic>) -> Self {
+        let Diagnostic { message, hint } = says.into();
+        Self { origin, key: key.into(), says: message, hint }
+    }
+}
+
+/// Prefixes the message with the origin and the key, and keeps the hint separate.
+impl From<&Problem> for Diagnostic {
+    fn from(problem: &Problem) -> Self {
+        let mut diagnostic = Self { message: problem.says.clone(), hint: problem.hint.clone() };
+        if !problem.key.is_empty() {
+            diagnostic = diagnostic.context(&problem.key);
+        }
+        if problem.origin != Origin::Default {
+            diagnostic = diagnostic.context(&problem.origin);
+        }
+        diagnostic
+    }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.origin != Origin::Default {
-            write!(out, "{}: ", self.origin)?;
-        }
-        if !self.key.is_empty() {
-            write!(out, "{}: ", self.key)?;
-        }
-        out.write_str(&self.says)
+        let Diagnostic { message, hint } = self.into();
+        out.write_str(&message)?;
+        hint.map_or(Ok(()), |hint| write!(out, "\nhint: {hint}"))
     }
 }
 
@@ -93,12 +115,12 @@ pub(crate) struct Problems {
 }
 
 impl Problems {
-    pub(crate) fn fault(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<String>) {
-        self.faults.push(Problem { origin: origin.clone(), key: key.into(), says: says.into() });
+    pub(crate) fn fault(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<Diagnostic>) {
+        self.faults.push(Problem::new(origin.clone(), key, says));
     }
 
-    pub(crate) fn warn(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<String>) {
-        self.warnings.push(Problem { origin: origin.clone(), key: key.into(), says: says.into() });
+    pub(crate) fn warn(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<Diagnostic>) {
+        self.warnings.push(Problem::new(origin.clone(), key, says));
     }
 
     /// Returns true if the key, or a key below it, has a fault. Checks that combine several keys then skip the key.
@@ -107,6 +129,16 @@ impl Problems {
             .iter()
             .any(|it| it.key.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
     }
+}
+
+/// Creates a message with a hint.
+pub(crate) fn hinted(message: impl Into<String>, hint: impl Into<String>) -> Diagnostic {
+    Diagnostic::new(message).with_hint(hint)
+}
+
+/// Creates a message about an unknown name, with the likely intended name as its hint.
+pub(crate) fn did_you_mean(message: &str, meant: impl fmt::Display) -> Diagnostic {
+    hinted(message, format!("did you mean `{meant}`?"))
 }
 
 /// Returns the line number, from 1, of a byte offset in a text.
@@ -121,8 +153,10 @@ mod tests {
     #[test]
     fn a_fault_is_one_line_and_many_are_cut() {
         let origin = Origin::file(Path::new("primer.toml"), 12);
-        let problem = Problem { origin, key: "mqtt.max_qos".to_owned(), says: "3 is too much".to_owned() };
-        assert_eq!(problem.to_string(), "primer.toml:12: mqtt.max_qos: 3 is too much");
+        let problem = Problem::new(origin, "mqtt.max_qos", "must be at most 2");
+        assert_eq!(problem.to_string(), "primer.toml:12: mqtt.max_qos: must be at most 2");
+        let with_hint = Problem { hint: Some("use 2".to_owned()), ..problem.clone() };
+        assert_eq!(with_hint.to_string(), "primer.toml:12: mqtt.max_qos: must be at most 2\nhint: use 2");
         let text = Faults(vec![problem; 25]).to_string();
         assert_eq!(text.lines().count(), 21);
         assert!(text.ends_with("\nand 5 more"));

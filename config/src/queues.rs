@@ -26,7 +26,7 @@ pub struct QueueRule {
 pub(crate) fn read(file: &Path, text: &str, table: &Spanned<DeValue<'_>>, problems: &mut Problems) -> Vec<QueueRule> {
     let origin = |at: usize| Origin::file(file, line_of(text, at));
     let Some(values) = table.get_ref().as_table() else {
-        problems.fault(&origin(table.span().start), "queues", "it is a table: [queues.NAME]");
+        problems.fault(&origin(table.span().start), "queues", "must be a table, such as [queues.NAME]");
         return Vec::new();
     };
     let mut rules = Vec::new();
@@ -35,11 +35,11 @@ pub(crate) fn read(file: &Path, text: &str, table: &Spanned<DeValue<'_>>, proble
         let pattern = pattern.get_ref().as_ref();
         let key = key_of(pattern);
         if let Err(why) = name::check_pattern(pattern) {
-            problems.fault(&origin(at), &key, format!("not a valid queue name or pattern: {why}"));
+            problems.fault(&origin(at), &key, format!("invalid queue name or pattern: {why}"));
             continue;
         }
         let Some(fields) = value.get_ref().as_table() else {
-            problems.fault(&origin(at), &key, format!("it is a table: [{key}]"));
+            problems.fault(&origin(at), &key, format!("must be a table, such as [{key}]"));
             continue;
         };
         let table = Table { file, text, name: key, at, settings: fields };
@@ -103,11 +103,11 @@ mod tests {
             ),
             ("[queues.a]\nmesages_max = 7", &["q.toml:2", "a.mesages_max", "max_messages"]),
             ("[queues.a]\n\nmax_messages = \"many\"", &["q.toml:3", "many", "a.max_messages"]),
-            ("[queues.a]\nttl_ms = \"1h\"", &["q.toml:2", "now called `ttl`"]),
-            ("[queues.a]\nttl = 5\npriority = 10", &["q.toml:3: queues.a.priority: priorities are 0 to 9"]),
+            ("[queues.a]\nttl_ms = \"1h\"", &["q.toml:2", "renamed to `ttl`"]),
+            ("[queues.a]\nttl = 5\npriority = 10", &["q.toml:3: queues.a.priority: must be between 0 and 9, got 10"]),
             ("[queues.a]\nbind = [\"x/#/y\"]", &["q.toml:2", "x/#/y"]),
-            ("\n[queues.\"a//b\"]", &["q.toml:2: queues.\"a//b\": ", "level"]),
-            ("[queue.a]", &["q.toml:1: queue: ", "`queues`"]),
+            ("\n[queues.\"a//b\"]", &["q.toml:2: queues.\"a//b\": ", "contain \"//\""]),
+            ("[queue.a]", &["q.toml:1: queue: ", "[queues.NAME]"]),
             ("[queues.a]\nmax_messages = ", &["q.toml:2"]),
             ("[queues.a]\n[queues.a]", &["q.toml:2", "duplicate"]),
             ("[queues.a]\nmax_messages = -1", &["q.toml:2", "-1"]),

@@ -6,42 +6,47 @@ use crate::{
     Flags, Origin, explain,
     schema::{Default, Form, Key, Transport, sections},
     testing::FakeMachine,
+    values::split_example,
 };
 
 const LINE_CHARS_MAX: usize = 118;
 
 const HEAD: &str = "\
-# The configuration of a Primer broker: primer serve --config primer.toml
+# Primer configuration file. Usage: primer serve --config primer.toml
 #
-# Every key may be left out; each stands here with its default behind a #. Of what is said several times the last
-# counts: this file, the files that it includes in the order of their names, the environment (PRIMER_MQTT__MAX_QOS=1 is
-# mqtt.max_qos), the command line. `primer config check` tells what is wrong, `primer config explain KEY` where a value
-# comes from. A relative path is taken from the folder of the file it stands in.
+# All settings are optional. Each is shown commented out, with its default value or an example. Settings are applied in
+# this order, and later values override earlier ones: this file, included files in alphabetical order, environment
+# variables (PRIMER_MQTT__MAX_QOS=1 sets mqtt.max_qos), and the command line. Relative paths are resolved against the
+# directory of the file that contains them.
 #
-# Sizes are bytes, or \"64K\", \"16M\", \"1G\" (powers of 1024). Times are seconds, or \"500ms\", \"30s\", \"5m\".
-# A running broker takes new values at `primer reload` or `kill -HUP`, except those of the keys marked (restart).
+# Run `primer config check` to validate the configuration, and `primer config explain KEY` to see where a value is set.
+#
+# Sizes are in bytes, or have a unit: \"64K\", \"16M\", \"1G\" (powers of 1024).
+# Durations are in seconds, or have a unit: \"500ms\", \"30s\", \"5m\".
+#
+# To apply changes, run `primer reload` or send SIGHUP. Settings marked (restart) require a restart instead.
 
-# Further files, which win over this one.
+# Additional configuration files, which override this one.
 #include = \"conf.d/*.toml\"
 ";
 
 const LISTENERS: &str = "
-# Where clients connect: [listeners.KIND.NAME], as many as you like, each with a name of its own. Without any, and
-# without -p and --bind, Primer listens on port 1883 of this machine alone. -p and --bind are about
-# listeners.tcp.default, and leave all others as they are.
+# Listeners accept client connections. Define any number of them as [listeners.TYPE.NAME]. If none is defined, Primer
+# listens on localhost:1883. The -p and --bind options configure listeners.tcp.default and do not affect other
+# listeners.
 ";
 
 const QUEUES: &str = "
-# Queues by the patterns of their names; config/queues.toml has every key.
+# Queues, by name or pattern. See config/queues.toml for all settings.
 #[queues.jobs]
 #max_deliveries = 5
 
-# Logs by their names; docs/reference/logs.md has every key.
+# Logs. See docs/reference/logs.md for all settings.
 #[logs.telemetry]
 #bind = [\"plant/+/telemetry\"]
 #max_age = \"30d\"
 
-# Bridges to brokers, HTTP, PostgreSQL and Kafka, by their names; docs/reference/bridges.md has every key.
+# Bridges to MQTT brokers, HTTP services, PostgreSQL and Kafka. See docs/reference/bridges.md for all settings.
 #[bridges.office]
 #address = \"mqtts://mqtt.example.com\"
 #[[bridges.office.out]]
@@ -68,7 +73,7 @@ fn text() -> String {
             Transport::Tcp => "MQTT over TCP.",
             Transport::Ssl => "MQTT over TLS.",
             Transport::Ws => "MQTT over WebSocket.",
-            Transport::Wss => "MQTT over WebSocket in TLS.",
+            Transport::Wss => "MQTT over WebSocket with TLS.",
             Transport::Unix => "MQTT over a Unix socket.",
         };
         let name = transport.name();
@@ -85,9 +90,9 @@ fn text() -> String {
 
 fn write_key(text: &mut String, key: &Key) {
     let mark = if key.is_live { "" } else { " (restart)" };
-    let bounds = bounds(key).map_or_else(String::new, |bounds| format!(" Allowed: {bounds}."));
+    let bounds = bounds(key).map_or_else(String::new, |bounds| format!(" Must be {bounds}."));
     let absent = match key.default {
-        Default::Nothing { means, .. } => format!(" Not set: {means}."),
+        Default::Nothing { means, .. } => format!(" Default: {means}."),
         Default::Value(_) => String::new(),
     };
     for line in wrapped(&format!("{}{bounds}{absent}{mark}", key.doc)) {
@@ -120,8 +125,8 @@ fn wrapped(text: &str) -> Vec<String> {
 
 /// Returns the words or the range that a key allows, without examples: the file has its own.
 fn bounds(key: &Key) -> Option<&str> {
-    let allowed = key.allowed.split(": ").next()?;
-    if key.form == Form::Word { Some(allowed) } else { allowed.find("from ").map(|at| &allowed[at..]) }
+    let allowed = split_example(&key.allowed).0;
+    (key.form == Form::Word || allowed.contains(" from ") || allowed.contains(" at least ")).then_some(allowed)
 }
 
 #[test]

@@ -5,7 +5,10 @@ use std::net::Ipv4Addr;
 use primer_broker::options::{Bind, CertificateName};
 
 use super::*;
-use crate::{explain, testing::FakeMachine};
+use crate::{
+    explain,
+    testing::{FakeMachine, problem_lines},
+};
 
 fn with(text: &str) -> FakeMachine {
     FakeMachine::default().file("primer.toml", text)
@@ -83,9 +86,9 @@ fn the_limit_of_a_full_disk_has_room_for_the_logs_on_it() {
 
 #[test]
 fn the_kind_of_network_sets_the_default_time_of_a_take_over() {
-    for (keys, seconds) in [("", 3), ("network = 'wan'", 30), ("network = 'wan'\ntake_over_after = '8s'", 8)] {
+    for (keys, seconds) in [("", 3), ("network = 'wan'", 30), ("network = 'wan'\nfailover_timeout = '8s'", 8)] {
         let settings = with(&format!("[cluster]\n{keys}")).load(&Flags::default()).unwrap();
-        assert_eq!(settings.broker.cluster.take_over_after, Duration::from_secs(seconds));
+        assert_eq!(settings.broker.cluster.failover_timeout, Duration::from_secs(seconds));
     }
 }
 
@@ -135,13 +138,13 @@ fn every_option_reaches_the_broker() {
 [log]\nlevel = 'warn'\nformat = 'json'
 [access]\nallow_anonymous = true\nusers = ['ann:swordfish']
 [mqtt]\nmax_keep_alive = 30\nmax_session_expiry = '1d'\nmax_qos = 1\nretain_available = false\ntopic_alias_maximum = 5
-response_information = 'r'\nconnect_timeout = '2s'\ncopy_each_overlap = true\nmax_connections = 3
+response_information = 'r'\nconnect_timeout = '2s'\nallow_duplicate_messages = true\nmax_connections = 3
 max_connection_rate = 4
 max_publish_rate = 5\nmax_byte_rate = '6K'
 [sessions]\nmax_queued_messages = 8\nmax_queued_bytes = '9K'\noverflow = 'dead_letter'\nqueue_qos0 = true
 max_outbox = '10K'
-disconnect_slow_consumers = true\nshare = 'sticky'
-[storage]\ndirectory = 'data'\nsync = 'each'\ndisk_limit = '1G'\ngather = '20ms'\ndaily_write_budget = '1G'
+disconnect_slow_consumers = true\nshare_strategy = 'sticky'
+[storage]\ndirectory = 'data'\nsync = 'each'\ndisk_limit = '1G'\ncommit_delay = '20ms'\ndaily_write_budget = '1G'
 [sys]\ninterval = 0
 ";
     let settings = load_text(text);
@@ -285,38 +288,34 @@ fn variables_reach_everything_and_a_slip_is_refused() {
         (
             "PRIMER_MQTT__MAX_QOSS",
             "1",
-            "PRIMER_MQTT__MAX_QOSS: there is no such variable; did you mean PRIMER_MQTT__MAX_QOS?",
+            "PRIMER_MQTT__MAX_QOSS: unknown environment variable\nhint: did you mean `PRIMER_MQTT__MAX_QOS`?",
         ),
-        ("PRIMER_ACCESS_PASSWORD_FILE", "pw", "did you mean PRIMER_ACCESS__PASSWORD_FILE?"),
-        ("PRIMER_PASSWORD_FILE", "pw", "did you mean PRIMER_ACCESS__PASSWORD_FILE?"),
-        ("PRIMER_DATA_DIR", "d", "did you mean PRIMER_DATA?"),
-        ("PRIMER_ACL_FILE", "acl", "did you mean PRIMER_ACCESS__ACL_FILE?"),
-        ("PRIMER_USERS", "a:b", "did you mean PRIMER_ACCESS__USERS?"),
-        ("PRIMER_USERS_FILE", "f", "did you mean PRIMER_ACCESS__USERS_FILE?"),
-        ("PRIMER_ACCESS_USERS_FILE", "pw", "did you mean PRIMER_ACCESS__USERS_FILE?"),
-        ("PRIMER_LISTENERS_SSL_MAIN_CERTFILE", "pw", "did you mean PRIMER_LISTENERS__SSL__MAIN__CERTFILE?"),
-        ("PRIMER_LISTENERS__SSL__MAIN__CERTFIEL", "pw", "did you mean PRIMER_LISTENERS__SSL__MAIN__CERTFILE?"),
-        ("PRIMER_access__users", "a:b", "did you mean PRIMER_ACCESS__USERS?"),
-        ("PRIMER_NO__SUCH", "1", "there is no such variable; `primer config explain"),
-        (
-            "PRIMER_MQTT__MAX_QOS",
-            "3",
-            "PRIMER_MQTT__MAX_QOS: mqtt.max_qos: `3` is too much: it is a whole number from 0 to 2",
-        ),
-        ("PRIMER_MQTT__MAX_QOS_FILE", "pw", "there is no such variable"),
-        ("PRIMER_USER_FILE", "none", "PRIMER_USER_FILE: cannot read none"),
-        ("PRIMER_USER", "secret", "PRIMER_USER: access.users: what is given is not a list of users"),
+        ("PRIMER_ACCESS_PASSWORD_FILE", "pw", "did you mean `PRIMER_ACCESS__PASSWORD_FILE`?"),
+        ("PRIMER_PASSWORD_FILE", "pw", "did you mean `PRIMER_ACCESS__PASSWORD_FILE`?"),
+        ("PRIMER_DATA_DIR", "d", "did you mean `PRIMER_DATA`?"),
+        ("PRIMER_ACL_FILE", "acl", "did you mean `PRIMER_ACCESS__ACL_FILE`?"),
+        ("PRIMER_USERS", "a:b", "did you mean `PRIMER_ACCESS__USERS`?"),
+        ("PRIMER_USERS_FILE", "f", "did you mean `PRIMER_ACCESS__USERS_FILE`?"),
+        ("PRIMER_ACCESS_USERS_FILE", "pw", "did you mean `PRIMER_ACCESS__USERS_FILE`?"),
+        ("PRIMER_LISTENERS_SSL_MAIN_CERTFILE", "pw", "did you mean `PRIMER_LISTENERS__SSL__MAIN__CERTFILE`?"),
+        ("PRIMER_LISTENERS__SSL__MAIN__CERTFIEL", "pw", "did you mean `PRIMER_LISTENERS__SSL__MAIN__CERTFILE`?"),
+        ("PRIMER_access__users", "a:b", "did you mean `PRIMER_ACCESS__USERS`?"),
+        ("PRIMER_NO__SUCH", "1", "unknown environment variable\nhint: run `primer config explain"),
+        ("PRIMER_MQTT__MAX_QOS", "3", "PRIMER_MQTT__MAX_QOS: mqtt.max_qos: must be an integer from 0 to 2, got 3"),
+        ("PRIMER_MQTT__MAX_QOS_FILE", "pw", "unknown environment variable"),
+        ("PRIMER_USER_FILE", "none", "PRIMER_USER_FILE: failed to read none"),
+        ("PRIMER_USER", "secret", "PRIMER_USER: access.users: must be a list of \"NAME:PASSWORD\" strings"),
         ("PRIMER_PORT", "tcp://10.0.0.1:1883", "enableServiceLinks"),
-        ("PRIMER_PORT", "70000", "PRIMER_PORT: `70000` is no port"),
-        ("PRIMER_BIND", "example.org", "PRIMER_BIND: `example.org` is no IP address"),
-        ("PRIMER_CONFIG", "none.toml", "PRIMER_CONFIG: cannot read none.toml"),
+        ("PRIMER_PORT", "70000", "PRIMER_PORT: must be a port number from 0 to 65535, got \"70000\""),
+        ("PRIMER_BIND", "example.org", "PRIMER_BIND: must be an IP address"),
+        ("PRIMER_CONFIG", "none.toml", "PRIMER_CONFIG: failed to read none.toml"),
         ("PRIMER_DATA", "", ""),
         ("PRIMER_URL", "mqtt://gate", ""),
         ("PRIMER_TIMEOUT", "5", ""),
         ("PRIMER_PUBLIC_KEY", "pw", ""),
-        ("PRIMER_HOOK_URL", "http://a/", "did you mean PRIMER_HOOK__URL?"),
-        ("PRIMER_JWT_SECRET", "s", "did you mean PRIMER_JWT__SECRET?"),
-        ("PRIMER_JWKS_URL", "http://a/", "did you mean PRIMER_JWT__JWKS_URL?"),
+        ("PRIMER_HOOK_URL", "http://a/", "did you mean `PRIMER_HOOK__URL`?"),
+        ("PRIMER_JWT_SECRET", "s", "did you mean `PRIMER_JWT__SECRET`?"),
+        ("PRIMER_JWKS_URL", "http://a/", "did you mean `PRIMER_JWT__JWKS_URL`?"),
     ] {
         let loaded = FakeMachine::default().file("pw", "").variable(name, value).load(&Flags::default());
         match loaded {
@@ -324,7 +323,7 @@ fn variables_reach_everything_and_a_slip_is_refused() {
             Err(faults) => {
                 let text = faults.to_string();
                 assert!(!says.is_empty() && text.contains(says), "{name}: {text}");
-                assert_eq!(text.lines().count(), 1, "{text}");
+                assert_eq!(problem_lines(&text).len(), 1, "{text}");
             }
         }
     }
@@ -336,7 +335,7 @@ fn assert_faults(table: &[(&str, &str)]) {
     for (text, says) in table {
         let said = faults(&with(text).file("k", "").folder("dir"));
         assert!(said.contains(says), "{text}\n{said}");
-        assert_eq!(said.lines().count(), 1, "{text}\n{said}");
+        assert_eq!(problem_lines(&said).len(), 1, "{text}\n{said}");
         assert!(!said.contains("secret"), "{said}");
     }
 }
@@ -344,110 +343,115 @@ fn assert_faults(table: &[(&str, &str)]) {
 #[test]
 fn each_fault_is_a_line_with_its_place_and_what_is_allowed() {
     assert_faults(&[
-        ("[mqtt]\nmax_qos = 3", "primer.toml:2: mqtt.max_qos: 3 is too much: it is a whole number from 0 to 2"),
+        ("[mqtt]\nmax_qos = 3", "primer.toml:2: mqtt.max_qos: must be an integer from 0 to 2, got 3"),
         (
             "[mqtt]\nmax_packet_sise = 1",
-            "primer.toml:2: mqtt.max_packet_sise: there is no such key; did you mean `mqtt.max_packet_size`?",
+            "primer.toml:2: mqtt.max_packet_sise: unknown setting\nhint: did you mean `mqtt.max_packet_size`?",
         ),
         (
             "[mqtt]\n\nmax_queued_messages = 1",
-            "primer.toml:3: mqtt.max_queued_messages: there is no such key here; did you mean \
-             `sessions.max_queued_messages`?",
+            "primer.toml:3: mqtt.max_queued_messages: unknown setting\n\
+             hint: did you mean `sessions.max_queued_messages`?",
         ),
         (
             "allow_anonymous = true",
-            "primer.toml:1: allow_anonymous: there is no such key here; did you mean `access.allow_anonymous`?",
+            "primer.toml:1: allow_anonymous: unknown setting\nhint: did you mean `access.allow_anonymous`?",
         ),
-        ("[log]\ncolour = 1", "primer.toml:2: log.colour: there is no such key; [log] has level, format"),
-        ("[uplink]", "primer.toml:1: uplink: there is no such table; there are node, log,"),
+        (
+            "[log]\ncolour = 1",
+            "primer.toml:2: log.colour: unknown setting\nhint: valid settings in [log] are level, format",
+        ),
+        ("[uplink]", "primer.toml:1: uplink: unknown table\nhint: valid tables are node, log,"),
         ("[listener.tcp.a]", "did you mean `listeners`?"),
-        ("mqtt = 5", "primer.toml:1: mqtt: it is a table: [mqtt]"),
-        ("listeners = 5", "primer.toml:1: listeners: it is a table"),
-        ("[listeners]\ntcp = 1883", "primer.toml:2: listeners.tcp: it is a table: [listeners.tcp.NAME]"),
+        ("mqtt = 5", "primer.toml:1: mqtt: must be a table, such as [mqtt]"),
+        ("listeners = 5", "primer.toml:1: listeners: must be a table"),
+        ("[listeners]\ntcp = 1883", "primer.toml:2: listeners.tcp: must be a table, such as [listeners.tcp.NAME]"),
         (
             "[listeners.tcp]\nbind = ':1883'",
-            "primer.toml:2: listeners.tcp.bind: a listener has a name: write it under [listeners.tcp.default]",
+            "primer.toml:2: listeners.tcp.bind: missing listener name\n\
+             hint: move the setting under [listeners.tcp.default]",
         ),
-        ("[listeners.tls.a]", "primer.toml:1: listeners.tls: there are no such listeners; "),
-        ("[listeners.tcp.'My Name']", "small letters, digits, - and _ alone"),
+        ("[listeners.tls.a]", "primer.toml:1: listeners.tls: unknown listener type\nhint: "),
+        ("[listeners.tcp.'My Name']", "lowercase letters, digits, `-` or `_`"),
         (
             "[listeners.tcp.a]\ncertfile = 'x'",
-            "primer.toml:2: listeners.tcp.a.certfile: a listener of `tcp` has no certfile: it is for TLS, \
-             [listeners.ssl.a]",
+            "primer.toml:2: listeners.tcp.a.certfile: not supported by tcp listeners\n\
+             hint: for TLS, use [listeners.ssl.a]",
         ),
-        ("[listeners.ws.a]\ncertfile = 'x'", "it is for TLS, [listeners.wss.a]"),
-        ("[listeners.tcp.a]\norigins = []", "it is for WebSocket, [listeners.ws.a]"),
+        ("[listeners.ws.a]\ncertfile = 'x'", "for TLS, use [listeners.wss.a]"),
+        ("[listeners.tcp.a]\norigins = []", "for WebSocket, use [listeners.ws.a]"),
         ("[listeners.tcp.a]\nbnid = ':1'", "did you mean `listeners.tcp.a.bind`?"),
-        ("[listeners.tcp.a]\nport = 1", "there is no such key; [listeners.tcp.a] has bind, proxies, enabled"),
+        (
+            "[listeners.tcp.a]\nport = 1",
+            "unknown setting\nhint: valid settings in [listeners.tcp.a] are bind, proxies, enabled",
+        ),
     ]);
 }
 
 #[test]
 fn what_does_not_go_together_is_a_fault() {
     assert_faults(&[
-        ("[listeners.ssl.a]\nkeyfile = 'k'", "primer.toml:1: listeners.ssl.a.certfile: it is missing"),
+        ("[listeners.ssl.a]\nkeyfile = 'k'", "primer.toml:1: listeners.ssl.a.certfile: missing required setting"),
         (
             "[listeners.ssl.a]\nkeyfile = 'none'\ncertfile = 'k'",
-            "primer.toml:2: listeners.ssl.a.keyfile: none: there is no such file",
+            "primer.toml:2: listeners.ssl.a.keyfile: file none not found",
         ),
         (
             "[listeners.ssl.a]\ncertfile = 'dir'\nkeyfile = 'k'",
-            "primer.toml:2: listeners.ssl.a.certfile: dir is a folder",
+            "primer.toml:2: listeners.ssl.a.certfile: dir is a directory",
         ),
         (
             "[listeners.ssl.a]\ncertfile = 'k'\nkeyfile = 'k'\nrequire_certificate = true",
-            "primer.toml:4: listeners.ssl.a.require_certificate: it needs the authorities",
+            "primer.toml:4: listeners.ssl.a.require_certificate: requires `cafile`",
         ),
         (
             "[listeners.ssl.a]\ncertfile = 'k'\nkeyfile = 'k'\ncrlfile = 'k'",
-            "primer.toml:4: listeners.ssl.a.crlfile: it needs",
+            "primer.toml:4: listeners.ssl.a.crlfile: requires `cafile`",
         ),
         (
             "[listeners.ssl.a]\ncertfile = 'k'\nkeyfile = 'k'\ncafile = 'k'\n\
              use_identity_as_username = true\nuse_subject_as_username = true",
-            "primer.toml:6: listeners.ssl.a.use_subject_as_username: a client has one",
+            "primer.toml:6: listeners.ssl.a.use_subject_as_username: conflicts with",
         ),
         (
             "[listeners.ssl.a]\ncertfile = 'k'\nkeyfile = 'k'\ncertificates = [{ certfile = 'k', keyfile = 'none' }]",
-            "primer.toml:4: listeners.ssl.a.certificates: none: there is no such file",
+            "primer.toml:4: listeners.ssl.a.certificates: file none not found",
         ),
-        ("[listeners.unix.a]", "primer.toml:1: listeners.unix.a.bind: it is missing"),
+        ("[listeners.unix.a]", "primer.toml:1: listeners.unix.a.bind: missing required setting"),
         (
             "[listeners.tcp.a]\nbind = ':5'\n[listeners.ws.b]\nbind = '127.0.0.1:5'",
-            "primer.toml:4: listeners.ws.b.bind: 127.0.0.1:5 is taken by listeners.tcp.a.bind, which listens on [::]:5",
+            "primer.toml:4: listeners.ws.b.bind: 127.0.0.1:5 conflicts with `listeners.tcp.a.bind`, \
+             which listens on [::]:5",
         ),
         (
             "[listeners.tcp.a]\nbind = 'localhost:5'\n[listeners.tcp.b]\nbind = 'localhost:5'",
-            "primer.toml:4: listeners.tcp.b.bind: 127.0.0.1:5 is taken",
+            "primer.toml:4: listeners.tcp.b.bind: 127.0.0.1:5 conflicts with",
         ),
         (
             "[listeners.unix.a]\nbind = 's'\n[listeners.unix.b]\nbind = 's'",
-            "primer.toml:4: listeners.unix.b.bind: s is taken by listeners.unix.a.bind",
+            "primer.toml:4: listeners.unix.b.bind: s is already used by `listeners.unix.a.bind`",
         ),
-        ("[listeners.tcp.a]\nenabled = false", "no listener is enabled"),
-        ("[access]\nallow_anonymous = false", "primer.toml:2: access.allow_anonymous: nobody could connect"),
+        ("[listeners.tcp.a]\nenabled = false", "all listeners are disabled"),
+        ("[access]\nallow_anonymous = false", "primer.toml:2: access.allow_anonymous: no client can connect"),
         (
             "[listeners.tcp.a]\nallow_anonymous = false",
-            "primer.toml:2: listeners.tcp.a.allow_anonymous: nobody could connect",
+            "primer.toml:2: listeners.tcp.a.allow_anonymous: no client can connect",
         ),
-        ("[access]\npassword_file = 'none'", "primer.toml:2: access.password_file: none: there is no such file"),
-        ("[access]\nusers = ['secret']", "primer.toml:2: access.users: what is given is not"),
-        (
-            "[storage]\ndisk_limit = '1G'",
-            "primer.toml:2: storage.disk_limit: it says how much the data directory may take",
-        ),
-        ("[storage]\ndirectory = 'd'\ndisk_limit = '1M'", "\"1M\" is too little: it is a size from"),
-        ("[rules]\ndirectory = 'none'", "primer.toml:2: rules.directory: none: there is no such directory"),
+        ("[access]\npassword_file = 'none'", "primer.toml:2: access.password_file: file none not found"),
+        ("[access]\nusers = ['secret']", "primer.toml:2: access.users: must be a list of"),
+        ("[storage]\ndisk_limit = '1G'", "primer.toml:2: storage.disk_limit: requires a data directory"),
+        ("[storage]\ndirectory = 'd'\ndisk_limit = '1M'", "disk_limit: must be a size of at least"),
+        ("[rules]\ndirectory = 'none'", "primer.toml:2: rules.directory: directory none not found"),
     ]);
 }
 
 #[test]
 fn what_is_no_configuration_at_all_is_a_fault() {
     assert_faults(&[
-        ("include = 'conf.d'", "primer.toml:1: include: conf.d is not FOLDER/*.toml"),
-        ("include = 5", "primer.toml:1: include: it is text"),
-        ("queues = 5", "primer.toml:1: queues: it is a table"),
-        ("[queues]\na = 5", "primer.toml:2: queues.a: it is a table"),
+        ("include = 'conf.d'", "primer.toml:1: include: must have the form DIRECTORY/*.toml, got conf.d"),
+        ("include = 5", "primer.toml:1: include: must be a string"),
+        ("queues = 5", "primer.toml:1: queues: must be a table"),
+        ("[queues]\na = 5", "primer.toml:2: queues.a: must be a table"),
         ("[mqtt]\nmax_qos = ", "primer.toml:2: column 11: "),
         ("[mqtt]\nmax_qos = 1\nmax_qos = 2", "primer.toml:3: column 1: duplicate key: `max_qos = 2`"),
         ("[mqtt\nmax_qos = 1", "primer.toml:1: column 6: "),
@@ -466,7 +470,7 @@ fn all_faults_are_told_at_once() {
     for word in [
         "primer.toml:3:",
         "primer.toml:4:",
-        "conf.d/a.toml:1: include: a file that is included includes no other",
+        "conf.d/a.toml:1: include: nested includes are not supported",
         "conf.d/a.toml:3: log.level",
         "conf.d/b.toml:1:",
         "conf.d/b.toml:2:",
@@ -483,11 +487,11 @@ fn all_faults_are_told_at_once() {
 #[test]
 fn what_is_strange_is_a_warning() {
     for (text, key, says) in [
-        ("[listeners.tcp.a]\nbind = ':5'", "listeners.tcp.a.bind", "everybody who reaches it is let in"),
+        ("[listeners.tcp.a]\nbind = ':5'", "listeners.tcp.a.bind", "can connect without a password"),
         ("[listeners.tcp.a]\nbind = ':5'\n[access]\nusers = ['a:b']", "", ""),
         ("[listeners.tcp.a]\nbind = '127.0.0.9:5'", "", ""),
         ("[listeners.tcp.a]\nbind = ':5'\nenabled = false\n[listeners.tcp.b]", "", ""),
-        ("include = 'conf.d/*.toml'", "include", "there is no folder conf.d"),
+        ("include = 'conf.d/*.toml'", "include", "directory conf.d not found"),
     ] {
         let warnings = load_text(text).warnings;
         match warnings.as_slice() {
@@ -515,7 +519,7 @@ fn queues_stand_in_any_file_and_the_last_counts() {
     assert!(explain::overview(&settings, false).contains("# conf.d/q.toml:1"));
     let faults = with("").file("q.toml", "[mqtt]\nmax_qos = 1\n");
     let said = faults.load(&Flags { queues: Some("q.toml".into()), ..Flags::default() }).map(|_| ()).unwrap_err();
-    assert!(said.to_string().starts_with("q.toml:1: mqtt: a file of queues has `queues` alone"), "{said}");
+    assert!(said.to_string().starts_with("q.toml:1: mqtt: a queues file may only contain"), "{said}");
 }
 
 #[test]
@@ -542,20 +546,20 @@ fn a_key_is_explained() {
         "mqtt.max_qos = 1\n",
         "  from      primer.toml:2\n",
         "  default   2\n",
-        "  allowed   a whole number from 0 to 2\n",
+        "  allowed   an integer from 0 to 2\n",
         "  variable  PRIMER_MQTT__MAX_QOS\n",
-        "  reload    takes a new value\n",
+        "  reload    changes apply on reload\n",
     ] {
         assert!(text.contains(line), "no {line} in {text}");
     }
     let text = explain::key(&settings, "node.memory_limit").unwrap();
     let limit = if cfg!(target_pointer_width = "32") { "1G" } else { "4G" };
-    assert!(text.contains(&format!("node.memory_limit is not set; here it is {limit}")), "{text}");
+    assert!(text.contains(&format!("node.memory_limit is not set (effective value: {limit})")), "{text}");
     assert!(explain::key(&settings, "listeners.tcp.default.bind").unwrap().contains("\"localhost:1883\""));
     assert!(explain::key(&settings, "mqtt.no").is_none() && explain::key(&settings, "mq").is_none());
     for (name, says) in [("mqtt.maxqos", "`mqtt.max_qos`"), ("max_qos", "`mqtt.max_qos`"), ("bridge", "explain --all")]
     {
-        assert!(explain::unknown(&settings, name).contains(says), "{name}");
+        assert!(explain::unknown(&settings, name).hint.unwrap().contains(says), "{name}");
     }
 }
 
@@ -568,15 +572,15 @@ fn a_reload_knows_what_it_can_take() {
     );
     let differences: Vec<_> = old.differences(&new).into_iter().map(|it| (it.name, it.is_live, it.says)).collect();
     let wanted = [
-        ("node.name", false, "\"primer\" becomes \"n\""),
-        ("log.level", true, "\"info\" becomes \"debug\""),
-        ("access.users", true, "[] becomes [\"a:***\"]"),
-        ("mqtt.max_qos", true, "2 becomes 1"),
-        ("listeners.tcp.a", true, "it is taken away"),
-        ("listeners.ws.b", true, "it is new"),
-        ("queues.a", true, "it is changed, for queues that are made from now on"),
-        ("queues.b", true, "it is new"),
-        ("queues.gone", false, "it is taken away"),
+        ("node.name", false, "changed from \"primer\" to \"n\""),
+        ("log.level", true, "changed from \"info\" to \"debug\""),
+        ("access.users", true, "changed from [] to [\"a:***\"]"),
+        ("mqtt.max_qos", true, "changed from 2 to 1"),
+        ("listeners.tcp.a", true, "removed"),
+        ("listeners.ws.b", true, "added"),
+        ("queues.a", true, "changed; applies to new queues only"),
+        ("queues.b", true, "added"),
+        ("queues.gone", false, "removed"),
     ];
     let wanted: Vec<_> = wanted.map(|(name, is_live, says)| (name.to_owned(), is_live, says.to_owned())).to_vec();
     assert_eq!(differences, wanted);
@@ -591,7 +595,7 @@ fn a_word_of_mosquitto_s_and_the_last_part_of_a_key_are_explained() {
         (
             "max_inflight_messages",
             &[
-                "mosquitto's max_inflight_messages is mqtt.max_inflight and mqtt.receive_maximum here\n",
+                "mosquitto's max_inflight_messages corresponds to mqtt.max_inflight and mqtt.receive_maximum\n",
                 "mqtt.max_inflight = 512\n",
                 "mqtt.receive_maximum = 65535\n",
             ][..],
@@ -599,9 +603,9 @@ fn a_word_of_mosquitto_s_and_the_last_part_of_a_key_are_explained() {
         ("password_file", &["access.password_file is not set"]),
         (
             "allow_anonymous",
-            &["is access.allow_anonymous here\n", "access.allow_anonymous is not set; here it is true"],
+            &["corresponds to access.allow_anonymous\n", "access.allow_anonymous is not set (effective value: true)"],
         ),
-        ("persistence_location", &["is storage.directory here\n", "storage.directory is not set"]),
+        ("persistence_location", &["corresponds to storage.directory\n", "storage.directory is not set"]),
         ("port", &["listeners.tcp.default.bind = "]),
         ("receive_maximum", &["mqtt.receive_maximum = 65535\n", "reload"]),
         ("enabled", &["listeners.tcp.default.enabled = true", "http.enabled = true"]),
@@ -610,11 +614,11 @@ fn a_word_of_mosquitto_s_and_the_last_part_of_a_key_are_explained() {
         assert!(texts.iter().all(|wanted| text.contains(wanted)), "{word}: {text}");
     }
     for (word, says) in [
-        ("autosave_interval", "it is mosquitto's, and there is no such key: Primer writes each message"),
-        ("certfile", "it is a key of listeners, and there is none that has it: listeners.ssl.NAME.certfile, "),
+        ("autosave_interval", "has no equivalent setting\nhint: Primer writes each message"),
+        ("certfile", "listener has this setting\nhint: it is available as listeners.ssl.NAME.certfile, "),
     ] {
         assert!(explain::key(&settings, word).is_none(), "{word}");
-        let text = explain::unknown(&settings, word);
+        let text = Problem::new(Origin::Default, "", explain::unknown(&settings, word)).to_string();
         assert!(text.contains(says), "{word}: {text}");
     }
 }
@@ -624,13 +628,13 @@ fn a_file_in_mosquitto_s_words_is_told_as_one() {
     for (text, line) in [("listener 1883\nallow_anonymous true\n", 1), ("# mine\n\nport 1883\n", 3)] {
         let faults = FakeMachine::default().file("primer.toml", text).load(&Flags::default()).unwrap_err().to_string();
         let says = format!(
-            "primer.toml:{line}: this looks like a mosquitto.conf: `primer import primer.toml` makes a \
-                            configuration of it"
+            "primer.toml:{line}: this looks like a mosquitto.conf, not a TOML file\n\
+             hint: convert it with `primer import primer.toml`"
         );
         assert_eq!(faults, says);
     }
     for (text, says) in [
-        ("port = 1\n", "primer.toml:1: port: there is no such key here; did you mean `listeners.tcp.default.bind`?"),
+        ("port = 1\n", "primer.toml:1: port: unknown setting\nhint: did you mean `listeners.tcp.default.bind`?"),
         ("max_inflight_messages = 1\n", "did you mean `mqtt.max_inflight`?"),
         ("port 1 = 2 = 3\n", "this looks like"),
         ("other 1\n", "primer.toml:1: column "),

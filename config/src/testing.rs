@@ -55,6 +55,11 @@ impl FakeMachine {
     }
 }
 
+/// Returns the lines of printed problems, without their hints.
+pub(crate) fn problem_lines(text: &str) -> Vec<&str> {
+    text.lines().filter(|line| !line.starts_with("hint: ")).collect()
+}
+
 impl Machine for FakeMachine {
     fn read(&self, file: &Path) -> io::Result<String> {
         self.files.get(file).cloned().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))

@@ -75,8 +75,7 @@ pub(crate) trait Syntax {
 /// Reason why a value is not allowed.
 pub(crate) enum Refusal {
     Malformed,
-    TooLittle,
-    TooMuch,
+    OutOfRange,
     Because(String),
 }
 
@@ -122,20 +121,24 @@ impl<'de, S: Syntax> de::Visitor<'de> for ValidVisitor<S> {
         self.visit_newtype_struct(de::value::SeqAccessDeserializer::new(items))
     }
 
-    /// The message of an error continues a sentence that begins with the value.
+    /// An error states the requirement. The caller adds the value, unless it is a secret.
     fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Valid<S>, D::Error> {
         let given = Value::deserialize(deserializer)?;
         let value = S::parse(&given).map_err(|refusal| {
             de::Error::custom(match refusal {
-                Refusal::Malformed => format!("is not {}", S::allowed()),
-                Refusal::TooLittle => format!("is too little: it is {}", S::allowed()),
-                Refusal::TooMuch => format!("is too much: it is {}", S::allowed()),
-                Refusal::Because(why) => format!("is refused: {why}"),
+                Refusal::Malformed => format!("must be {}", S::allowed()),
+                Refusal::OutOfRange => format!("must be {}", split_example(&S::allowed()).0),
+                Refusal::Because(why) => why,
             })
         })?;
         let shown = S::show(&value, given);
         Ok(Valid { value, shown })
     }
+}
+
+/// Splits a description of the allowed values into the requirement and the example, if it has one.
+pub(crate) fn split_example(allowed: &str) -> (&str, Option<&str>) {
+    allowed.split_once(", such as ").map_or((allowed, None), |(requirement, example)| (requirement, Some(example)))
 }
 
 /// Returns a copy of the value of a key that may be unset.
@@ -151,8 +154,8 @@ impl<const MIN: u64, const MAX: u64> Syntax for CountSyntax<MIN, MAX> {
 
     fn allowed() -> String {
         match MAX {
-            u64::MAX => format!("a whole number from {MIN} up"),
-            _ => format!("a whole number from {} to {}", count_text(MIN), count_text(MAX)),
+            u64::MAX => format!("an integer of at least {MIN}"),
+            _ => format!("an integer from {} to {}", count_text(MIN), count_text(MAX)),
         }
     }
 
@@ -167,11 +170,13 @@ impl<const MIN: u64, const MAX: u64> Syntax for SizeSyntax<MIN, MAX> {
     type Parsed = u64;
 
     fn allowed() -> String {
-        match (MIN, MAX) {
-            (0, u64::MAX) => r#"a size: 65536, "64K", "16M" or "1G""#.to_owned(),
-            (_, u64::MAX) => format!(r#"a size from {} up: 65536, "64K", "16M" or "1G""#, size_text(MIN)),
-            _ => format!(r#"a size from {} to {} bytes: 65536, "64K" or "16M""#, count_text(MIN), count_text(MAX)),
-        }
+        let range = match (MIN, MAX) {
+            (0, u64::MAX) => String::new(),
+            (_, u64::MAX) => format!(" of at least {}", size_text(MIN)),
+            _ => format!(" from {} to {} bytes", count_text(MIN), count_text(MAX)),
+        };
+        let example = if MAX < 64 << 20 { "64K" } else { "64M" };
+        format!("a size{range}, such as {example:?} (units: K, M, G)")
     }
 
     fn parse(given: &Value) -> Result<u64, Refusal> {
@@ -195,8 +200,8 @@ impl<const MIN: u64, const MAX: u64, const STEP: u64> Syntax for TimeSyntax<MIN,
 
     fn allowed() -> String {
         let [min, max] = [MIN, MAX].map(|ms| time_text(Duration::from_millis(ms)));
-        let (whole, smallest) = if STEP == 1000 { (" in whole seconds", "") } else { ("", r#""500ms", "#) };
-        format!(r#"a time from {min} to {max}{whole}: 10 (seconds), {smallest}"30s", "5m", "2h" or "1d""#)
+        let (whole, smallest) = if STEP == 1000 { (" in whole seconds", "") } else { ("", "ms, ") };
+        format!(r#"a duration from {min} to {max}{whole}, such as "5s" (units: {smallest}s, m, h, d)"#)
     }
 
     fn parse(given: &Value) -> Result<Duration, Refusal> {
@@ -220,7 +225,7 @@ impl Syntax for TextSyntax {
     type Parsed = String;
 
     fn allowed() -> String {
-        "a text that is not empty".to_owned()
+        "a non-empty string".to_owned()
     }
 
     fn parse(given: &Value) -> Result<String, Refusal> {
@@ -234,7 +239,7 @@ impl Syntax for TopicLevelSyntax {
     type Parsed = String;
 
     fn allowed() -> String {
-        "a name without / + #".to_owned()
+        "a name without `/`, `+` or `#`".to_owned()
     }
 
     fn parse(given: &Value) -> Result<String, Refusal> {
@@ -248,7 +253,7 @@ impl Syntax for UrlPathSyntax {
     type Parsed = String;
 
     fn allowed() -> String {
-        r#"a path that begins with /, or "*" for any"#.to_owned()
+        r#"a path starting with `/`, or "*" for any path"#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<String, Refusal> {
@@ -263,7 +268,7 @@ impl Syntax for FileSyntax {
     const FORM: Form = Form::File;
 
     fn allowed() -> String {
-        "the path of a file".to_owned()
+        "a file path".to_owned()
     }
 
     fn parse(given: &Value) -> Result<PathBuf, Refusal> {
@@ -278,7 +283,7 @@ impl Syntax for FolderSyntax {
     const FORM: Form = Form::Folder;
 
     fn allowed() -> String {
-        "the path of a folder".to_owned()
+        "a directory path".to_owned()
     }
 
     fn parse(given: &Value) -> Result<PathBuf, Refusal> {
@@ -308,9 +313,7 @@ impl Syntax for AddressesSyntax {
     const FORM: Form = Form::List;
 
     fn allowed() -> String {
-        "an address with its port, or a list of them: \"127.0.0.1:1883\", \"[::1]:1883\", \"localhost:1883\", or \
-         \":1883\" for all addresses"
-            .to_owned()
+        r#"an address with a port, or a list of them, such as "127.0.0.1:1883", "[::1]:1883" or ":1883""#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<Vec<Address>, Refusal> {
@@ -337,7 +340,7 @@ impl Syntax for NetworksSyntax {
     const FORM: Form = Form::List;
 
     fn allowed() -> String {
-        r#"a list of addresses and networks: ["192.0.2.1", "10.0.0.0/8"]"#.to_owned()
+        r#"a list of IP addresses or networks, such as ["192.0.2.1", "10.0.0.0/8"]"#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<Vec<IpNet>, Refusal> {
@@ -352,7 +355,7 @@ impl Syntax for OriginsSyntax {
     const FORM: Form = Form::List;
 
     fn allowed() -> String {
-        r#"a list of origins: ["https://example.org"]"#.to_owned()
+        r#"a list of origins, such as ["https://example.org"]"#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
@@ -369,7 +372,7 @@ impl Syntax for FiltersSyntax {
     const FORM: Form = Form::List;
 
     fn allowed() -> String {
-        r#"a list of topic filters: ["telemetry/#"]"#.to_owned()
+        r#"a list of topic filters, such as ["telemetry/#"]"#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
@@ -384,7 +387,7 @@ impl Syntax for NamesSyntax {
     const FORM: Form = Form::List;
 
     fn allowed() -> String {
-        r#"a list of user names: ["alice"]"#.to_owned()
+        r#"a list of usernames, such as ["alice"]"#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
@@ -399,12 +402,14 @@ impl Syntax for HostsSyntax {
     const FORM: Form = Form::List;
 
     fn allowed() -> String {
-        r#"a list of machines, each with or without a port: ["10.0.0.5", "gate-2:7883"]"#.to_owned()
+        r#"a list of hosts with optional ports, such as ["10.0.0.5", "gate-2:7883"]"#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
         if given.to_string().contains('@') {
-            return Err(Refusal::Because("SECRET@HOST belongs in cluster.join".to_owned()));
+            return Err(Refusal::Because(
+                "must not contain `@` (SECRET@HOST is only valid in `cluster.join`)".to_owned(),
+            ));
         }
         texts_if(given, cluster::is_host)
     }
@@ -417,7 +422,7 @@ impl Syntax for ClaimsSyntax {
     const FORM: Form = Form::List;
 
     fn allowed() -> String {
-        r#"a list of claims with their values: ["CLAIM=VALUE"]"#.to_owned()
+        r#"a list of CLAIM=VALUE strings, such as ["aud=mqtt"]"#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
@@ -435,7 +440,7 @@ impl Syntax for QuotasSyntax {
     const FORM: Form = Form::List;
 
     fn allowed() -> String {
-        r#"a list of limits: ["user NAME=5", "group *=100", "address 10.0.0.0/8=50"]"#.to_owned()
+        r#"a list of quotas, such as ["user NAME=5", "group *=100", "address 10.0.0.0/8=50"]"#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<Vec<Quota>, Refusal> {
@@ -450,11 +455,11 @@ impl Syntax for UrlSyntax {
     const FORM: Form = Form::Secret;
 
     fn allowed() -> String {
-        r#"a URL: "https://example.org/path""#.to_owned()
+        r#"a URL, such as "https://example.org/path""#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<ServiceUrl, Refusal> {
-        text(given)?.parse().map_err(|why: &str| Refusal::Because(why.to_owned()))
+        text(given)?.parse::<ServiceUrl>().map_err(|why| Refusal::Because(why.to_string()))
     }
 
     /// Hides a URL with a query, which may contain a key.
@@ -485,7 +490,7 @@ impl Syntax for ClusterSecretSyntax {
     const FORM: Form = Form::Secret;
 
     fn allowed() -> String {
-        format!("a text of at least {} characters", cluster::SECRET_CHARS_MIN)
+        format!("a string of at least {} characters", cluster::SECRET_CHARS_MIN)
     }
 
     fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
@@ -503,8 +508,8 @@ impl Syntax for JoinSyntax {
 
     fn allowed() -> String {
         format!(
-            "SECRET@HOST or SECRET@HOST,HOST, where the secret has at least {} characters; `primer cluster create` \
-             prints one",
+            "SECRET@HOST[,HOST...] with a secret of at least {} characters, such as the one printed by \
+             `primer cluster create`",
             cluster::SECRET_CHARS_MIN
         )
     }
@@ -524,7 +529,7 @@ impl Syntax for UsersSyntax {
     const FORM: Form = Form::Secrets;
 
     fn allowed() -> String {
-        r#"a list of users, each with a name and a password: ["NAME:PASSWORD"]"#.to_owned()
+        r#"a list of "NAME:PASSWORD" strings"#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
@@ -547,7 +552,7 @@ impl Syntax for CertificatesSyntax {
     const FORM: Form = Form::Files;
 
     fn allowed() -> String {
-        r#"a list of certificates: [{ certfile = "FILE", keyfile = "FILE" }]"#.to_owned()
+        r#"a list of certificate and key pairs, such as [{ certfile = "FILE", keyfile = "FILE" }]"#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
@@ -567,7 +572,7 @@ impl Syntax for ModeSyntax {
     const FORM: Form = Form::Mode;
 
     fn allowed() -> String {
-        r#"rights as for chmod: "0660""#.to_owned()
+        r#"an octal file mode, such as "0660""#.to_owned()
     }
 
     fn parse(given: &Value) -> Result<u32, Refusal> {
@@ -587,13 +592,10 @@ pub(crate) fn quoted(text: &str) -> String {
 
 fn within(number: Option<i128>, min: u64, max: u64) -> Result<u64, Refusal> {
     let number = number.ok_or(Refusal::Malformed)?;
-    if number < i128::from(min) {
-        return Err(Refusal::TooLittle);
-    }
-    u64::try_from(number).ok().filter(|number| *number <= max).ok_or(Refusal::TooMuch)
+    u64::try_from(number).ok().filter(|number| (min..=max).contains(number)).ok_or(Refusal::OutOfRange)
 }
 
-/// Returns a text that is not empty and has no control characters.
+/// Returns a non-empty string and has no control characters.
 fn text(given: &Value) -> Result<&str, Refusal> {
     given.as_str().filter(|text| !text.is_empty() && !text.contains(char::is_control)).ok_or(Refusal::Malformed)
 }
@@ -619,7 +621,8 @@ fn pair(first: &str, second: &str) -> Option<(String, String)> {
 }
 
 fn check_unpublished(secret: &cluster::Secret) -> Result<(), Refusal> {
-    secret.check_unpublished().map_err(|error| Refusal::Because(error.to_string()))
+    let hint = |error| primer::Hint::hint(&error).map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
+    secret.check_unpublished().map_err(|error| Refusal::Because(format!("{error}{}", hint(error))))
 }
 
 #[cfg(test)]

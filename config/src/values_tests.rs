@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use primer_diagnostic::Diagnostic;
 use toml::de::DeValue;
 
 use crate::schema::{Checked, Given, find};
@@ -9,16 +10,16 @@ use crate::schema::{Checked, Given, find};
 const ANY: &str = "mqtt.max_inflight";
 const BYTES: &str = "sessions.max_outbox";
 const TIME: &str = "rules.timeout";
-const SECONDS: &str = "devices.grace";
+const SECONDS: &str = "devices.grace_period";
 const WORDS: &str = "sessions.overflow";
 
 /// Parses a TOML value, as a file has it.
-fn read(key: &str, toml: &str) -> Result<Checked, String> {
+fn read(key: &str, toml: &str) -> Result<Checked, Diagnostic> {
     let value = DeValue::parse(toml).unwrap_or_else(|error| panic!("{toml}: {error}"));
     find(key).unwrap().read(Given::Toml(value.get_ref()), Path::new("etc"))
 }
 
-fn word(key: &str, text: &str) -> Result<Checked, String> {
+fn word(key: &str, text: &str) -> Result<Checked, Diagnostic> {
     find(key).unwrap().read(Given::Word(text), Path::new(""))
 }
 
@@ -84,52 +85,57 @@ fn variables_and_options_are_words() {
 #[test]
 fn what_is_not_allowed_is_shown_with_what_is() {
     for (key, toml, says) in [
-        ("mqtt.retain_available", "'yes'", "\"yes\" is not true or false"),
-        (ANY, "0", "0 is too little: it is a whole number from 1 to 65,535"),
-        (ANY, "65536", "65536 is too much"),
-        (ANY, "-99999999999", "-99999999999 is too little"),
-        (ANY, "99999999999999999999", "a number of this size is not a whole number"),
-        (ANY, "'7'", "\"7\" is not a whole number"),
-        (ANY, "7.5", "7.5 is not a whole number"),
-        (ANY, "1979-05-27", "a date is not"),
+        ("mqtt.retain_available", "'yes'", "must be true or false, got \"yes\""),
+        (ANY, "0", "must be an integer from 1 to 65,535, got 0"),
+        (ANY, "65536", "to 65,535, got 65536"),
+        (ANY, "-99999999999", "to 65,535, got -99999999999"),
+        (ANY, "99999999999999999999", "to 65,535, got a number that is too large"),
+        (ANY, "'7'", "must be an integer from 1 to 65,535, got \"7\""),
+        (ANY, "7.5", "must be an integer from 1 to 65,535, got 7.5"),
+        (ANY, "1979-05-27", "got a date"),
         (BYTES, "'1k'", ""),
-        (BYTES, "'7 apples'", "\"7 apples\" is not a size from 1K up"),
-        ("storage.directory", "'~/data'", "needs a shell"),
-        ("cluster.seeds", "['secret@gate']", "what is given is refused: SECRET@HOST belongs in cluster.join"),
-        (BYTES, "12", "12 is too little"),
-        (TIME, "'2m'", "\"2m\" is too much: it is a time from 1ms to 1m"),
-        (TIME, "nan", "nan is not a time"),
-        (SECONDS, "'1500ms'", "is not a time from 1s to 1d in whole seconds"),
-        (WORDS, "'drop'", "\"drop\" is not \"drop_oldest\", \"dead_letter\" or \"reject\""),
-        ("jwt.user_claim", "''", "\"\" is not a text that is not empty"),
-        ("jwt.user_claim", "\"a\\u0000\"", "is not a text"),
-        ("node.name", "'a/b'", "\"a/b\" is not a name without / + #"),
-        ("listeners.ws.a.path", "'mqtt'", "is not a path that begins with /"),
-        ("access.acl_file", "['a']", "[\"a\"] is not the path of a file"),
-        ("http.bind", "'example.org:1883'", "\"example.org:1883\" is not an address with its port"),
-        ("http.bind", "'127.0.0.1'", "is not an address with its port"),
-        ("http.bind", "70000", "70000 is not an address"),
-        ("http.bind", "[]", "is not an address"),
-        ("listeners.tcp.a.proxies", "'10.0.0.0/8'", "is not a list"),
-        ("listeners.tcp.a.proxies", "['10.0.0.0/33']", "[\"10.0.0.0/33\"] is not a list"),
-        ("listeners.ws.a.origins", "['example.org']", "is not a list of origins"),
-        ("listeners.ws.a.origins", "['https://example.org/']", "is not a list of origins"),
-        ("access.users", "[':secret']", "what is given is not a list of users, each with a name"),
-        ("access.users", "'ann:secret'", "what is given is not"),
-        ("listeners.ssl.a.certificates", "[{ certfile = 'a' }]", "a list is not a list of certificates"),
+        (BYTES, "'7 apples'", "must be a size of at least 1K, got \"7 apples\""),
+        ("storage.directory", "'~/data'", "must not start with `~` or `$`"),
+        ("cluster.seeds", "['secret@gate']", "SECRET@HOST is only valid in `cluster.join`"),
+        (BYTES, "12", "at least 1K, got 12"),
+        (TIME, "'2m'", "must be a duration from 1ms to 1m, got \"2m\""),
+        (TIME, "nan", "must be a duration from 1ms to 1m, got nan"),
+        (SECONDS, "'1500ms'", "must be a duration from 1s to 1d in whole seconds"),
+        (WORDS, "'drop'", "must be \"drop_oldest\", \"dead_letter\" or \"reject\", got \"drop\""),
+        ("jwt.user_claim", "''", "must be a non-empty string, got \"\""),
+        ("jwt.user_claim", "\"a\\u0000\"", "must be a non-empty string"),
+        ("node.name", "'a/b'", "must be a name without `/`, `+` or `#`, got \"a/b\""),
+        ("listeners.ws.a.path", "'mqtt'", "must be a path starting with `/`"),
+        ("access.acl_file", "['a']", "must be a file path, got [\"a\"]"),
+        ("http.bind", "'example.org:1883'", "or a list of them, got \"example.org:1883\""),
+        ("http.bind", "'127.0.0.1'", "must be an address with a port"),
+        ("http.bind", "70000", "must be an address with a port, or a list of them, got 70000"),
+        ("http.bind", "[]", "must be an address"),
+        ("listeners.tcp.a.proxies", "'10.0.0.0/8'", "must be a list"),
+        ("listeners.tcp.a.proxies", "['10.0.0.0/33']", "or networks, got [\"10.0.0.0/33\"]"),
+        ("listeners.ws.a.origins", "['example.org']", "must be a list of origins"),
+        ("listeners.ws.a.origins", "['https://example.org/']", "must be a list of origins"),
+        ("access.users", "[':secret']", "must be a list of \"NAME:PASSWORD\" strings"),
+        ("access.users", "'ann:secret'", "must be a list of"),
+        ("listeners.ssl.a.certificates", "[{ certfile = 'a' }]", "certificate and key pairs, got a list"),
         (
             "listeners.ssl.a.certificates",
             "[{ certfile = 'a', keyfile = 'b', more = 1 }]",
-            "is not a list of certificates",
+            "must be a list of certificate and key pairs",
         ),
-        ("listeners.unix.a.mode", "660", "660 is not rights as for chmod: \"0660\""),
-        ("listeners.unix.a.mode", "'0888'", "is not rights"),
-        ("listeners.unix.a.mode", "'7777'", "is not rights"),
+        ("listeners.unix.a.mode", "660", "must be an octal file mode, got 660"),
+        ("listeners.unix.a.mode", "'0888'", "must be an octal file mode"),
+        ("listeners.unix.a.mode", "'7777'", "must be an octal file mode"),
     ] {
         match read(key, toml) {
             Ok(value) => assert!(says.is_empty(), "{toml} is read as {value:?}"),
-            Err(why) => assert!(!says.is_empty() && why.contains(says), "{toml}: {why}"),
+            Err(why) => assert!(!says.is_empty() && why.message.contains(says), "{toml}: {why}"),
         }
     }
-    assert!(!read("access.users", "[':secret']").unwrap_err().contains("secret"), "no password is shown");
+    assert!(
+        !format!("{:?}", read("access.users", "[':secret']").unwrap_err()).contains("secret"),
+        "no password is shown"
+    );
+    let hint = read("listeners.unix.a.mode", "660").unwrap_err().hint;
+    assert_eq!(hint.as_deref(), Some("use a value such as \"0660\""));
 }

@@ -43,10 +43,10 @@ fn port(line: &str) -> u16 {
 #[test]
 fn jobs_are_done_tried_again_given_up_and_answered() {
     let says = output(env!("CARGO_BIN_EXE_jobs"));
-    assert!(says.contains("19 and 23 are 42"), "{says}");
-    assert!(says.contains("given up: divide by zero (max_deliveries)"), "{says}");
+    assert!(says.contains("19 + 23 = 42"), "{says}");
+    assert!(says.contains("dead letter: divide by zero (max_deliveries)"), "{says}");
     assert!((1..=6).all(|page| says.matches(&format!("print page {page}\n")).count() == 1), "{says}");
-    assert_eq!(says.matches("fails, attempt").count(), 3, "{says}");
+    assert_eq!(says.matches("failed on attempt").count(), 3, "{says}");
 }
 
 #[test]

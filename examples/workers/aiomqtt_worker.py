@@ -6,18 +6,18 @@ import sys
 
 import aiomqtt
 
-# Without this option, the system holds each answer back for 40 ms.
+# Disable Nagle's algorithm, which would delay each response by 40 ms.
 NO_DELAY = [(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)]
 
 
 class BadJob(Exception):
-    """The job will never work."""
+    """A permanent failure: retrying the job will not help."""
 
 
 async def handle(payload):
     if not payload:
         raise BadJob("the job is empty")
-    print("done:", payload.decode(), flush=True)  # your work
+    print("done:", payload.decode(), flush=True)  # do your work here
 
 
 async def work(client):
@@ -27,10 +27,10 @@ async def work(client):
             await handle(job.payload)
             answer = "ack"
         except BadJob as error:
-            answer = f"reject {error}"  # to the dead letters
+            answer = f"reject {error}"  # move to the dead-letter queue
         except Exception as error:
             print("failed:", error, file=sys.stderr)
-            answer = "nack"  # it may work later
+            answer = "nack"  # retry later
         await client.publish(job.topic.value, answer, qos=1)
 
 
@@ -40,7 +40,7 @@ async def main(host="localhost", port=1883):
             async with aiomqtt.Client(host, int(port), socket_options=NO_DELAY) as client:
                 await work(client)
         except aiomqtt.MqttError as error:
-            print("connecting again:", error, file=sys.stderr)
+            print("reconnecting:", error, file=sys.stderr)
             await asyncio.sleep(1)
 
 

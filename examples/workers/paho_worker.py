@@ -7,13 +7,13 @@ import paho.mqtt.client as mqtt
 
 
 class BadJob(Exception):
-    """The job will never work."""
+    """A permanent failure: retrying the job will not help."""
 
 
 def handle(payload):
     if not payload:
         raise BadJob("the job is empty")
-    print("done:", payload.decode(), flush=True)  # your work
+    print("done:", payload.decode(), flush=True)  # do your work here
 
 
 host = sys.argv[1] if len(sys.argv) > 1 else "localhost"
@@ -23,7 +23,7 @@ client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
 client.on_connect = lambda client, *_: client.subscribe("$ack/+/$queue/jobs", qos=1)
 client.on_message = lambda _client, _userdata, job: jobs.put(job)
 client.connect(host, port)
-client.loop_start()  # in a thread, so that the connection stays alive during a long job
+client.loop_start()  # a background thread keeps the connection alive during long jobs
 
 while True:
     job = jobs.get()
@@ -31,8 +31,8 @@ while True:
         handle(job.payload)
         answer = "ack"
     except BadJob as error:
-        answer = f"reject {error}"  # to the dead letters
+        answer = f"reject {error}"  # move to the dead-letter queue
     except Exception as error:
         print("failed:", error, file=sys.stderr)
-        answer = "nack"  # it may work later
+        answer = "nack"  # retry later
     client.publish(job.topic, answer, qos=1)

@@ -26,44 +26,43 @@ pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
     let mut sections = vec![
         section(
             "The message",
-            "The parameter of a rule is the message, a value: `let copy = msg;` makes one of its own. What is not \
-             there is `()`. Setting what cannot be (an invalid topic, a QoS of 3) is an error at once. At stage \
-             `ingress` the message goes on as the rule leaves it.",
+            "A rule receives the message as its parameter. Messages are values, so `let copy = msg;` creates an \
+             independent copy. Missing properties are `()`. Assigning an invalid value, such as a QoS of 3, fails \
+             immediately. In an `ingress` rule, changes to the message affect what is delivered.",
             exported_module!(message::message_functions),
         ),
         section(
-            "Properties of the message",
-            "The properties of MQTT 5.0. User properties are `headers`: a map from names to texts, or to an array of \
-             texts where a name is there more than once.",
+            "Message properties",
+            "MQTT 5.0 properties. User properties are called `headers`. Each name maps to a string, or to an array \
+             of strings if the name occurs more than once.",
             exported_module!(properties::property_functions),
         ),
         section(
             "Outputs",
-            "They count when the rule ends well, all or none, together with its changes of state and the \
-             acknowledgement of the message. A payload may be a text, a blob, a map or an array (as JSON), a number or \
-             a boolean (as text); instead of a payload a message can be given.",
+            "Outputs take effect only if the call succeeds. They are committed atomically with the state changes \
+             and the acknowledgment of the message. A payload can be a string, a blob, a map or array (encoded as \
+             JSON), or a number or boolean (encoded as text). You can also pass a message instead of a payload.",
             exported_module!(actions::output_functions),
         ),
         section(
             "Verdicts",
-            "The value of a rule's function is its verdict: `ok` (it is done; at stage `ingress` the message goes on), \
-             `drop` (the message ends here), or one of these. Any other value counts as `ok`, a message as `ok` with \
-             that message.",
+            "A rule's return value is its verdict: `ok`, `drop`, or the result of one of the functions below. \
+             Returning a message means `ok` with that message. Any other value is treated as `ok`.",
             exported_module!(actions::verdict_functions),
         ),
         section(
             "State",
-            "What a rule remembers from message to message, also over a restart: `state.get(key)`. Windows (`average`, \
-             `sum`, `min`, `max`, `count`) are measured in values (1 to 512) or in a length of time (`\"5m\"`). Each \
-             function has a window of its own under a key; for two windows of different size use two keys. A window of \
-             time is kept in 256 parts: it is exact but for its oldest 1/256.",
+            "Each rule has a key-value store that persists across messages and restarts. The sliding window \
+             functions (`average`, `sum`, `min`, `max`, `count`) take a window size, which is either a number of \
+             values (1 to 512) or a duration (`\"5m\"`). Each function keeps one window per key, so use different \
+             keys for different sizes. Time windows have a resolution of 1/256 of their length.",
             state::module(),
         ),
         section(
-            "Windows of the clock",
-            "Windows that do not overlap, such as the minutes of the clock (tumbling windows). A message counts at the \
-             time of its publish, also if the rule is behind. Give the rule the option `every`, so that a window \
-             closes without a next message.",
+            "Tumbling windows",
+            "Tumbling windows do not overlap and are aligned to the clock, for example one per minute. Messages are \
+             assigned by publish time, even if the rule is running behind. Set the `every` option so that windows \
+             close even when no more messages arrive.",
             state::tumbling::module(),
         ),
         section("Sparkplug B", "", state::sparkplug::module()),

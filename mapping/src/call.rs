@@ -145,7 +145,7 @@ impl CallState {
             return Ok(false);
         }
         if self.captured.len() >= CAPTURED_MAX {
-            return Err(too_much("closures capture more variables than allowed"));
+            return Err(too_much("closures capture too many variables"));
         }
         self.captured.push(value.clone());
         if self.captured.len().is_multiple_of(CAPTURED_A_MEASUREMENT) {
@@ -154,7 +154,7 @@ impl CallState {
                 bytes = bytes.saturating_add(memory_usage::weight(value, self.memory_max).map_err(too_much)?);
             }
             if bytes > self.memory_max {
-                return Err(too_much("what closures capture holds more bytes than allowed"));
+                return Err(too_much("closures capture more data than the memory limit allows"));
             }
         }
         Ok(true)
@@ -181,7 +181,7 @@ impl CallState {
                 self.memory_left = left;
                 Ok(())
             }
-            None => Err(self.fail(FailureReason::Size, format!("the call makes too many bytes: {MEMORY_ADVICE}"), at)),
+            None => Err(self.fail(FailureReason::Size, format!("memory limit exceeded (hint: {MEMORY_ADVICE})"), at)),
         }
     }
 
@@ -234,12 +234,12 @@ pub(crate) fn with_call<R>(
     let handle = ctx.tag().and_then(Dynamic::read_lock::<CallHandle>);
     let Some(handle) = handle else {
         return Err(
-            format!("{} is for within a rule: there is no message yet while a file is loaded", ctx.fn_name()).into()
+            format!("`{}` can only be called inside a rule, not at the top level of a script", ctx.fn_name()).into()
         );
     };
     match handle.0.try_lock() {
         Some(mut call) => Ok(act(&mut call)),
-        None => Err(format!("{} was called by a function that has the call", ctx.fn_name()).into()),
+        None => Err(format!("`{}` cannot be called from inside another built-in function", ctx.fn_name()).into()),
     }
 }
 

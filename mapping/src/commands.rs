@@ -29,55 +29,55 @@ primer::internal::commands! {
 primer::internal::requests! {
     /// Lists the rules of the cluster, or of one `node`.
     ListRules { node: Option<String> }
-    /// Returns the text of a script: the active `version` by default.
+    /// Returns the source of a script. `version` defaults to the active version.
     GetScript { name: String, version: Option<u32> }
-    /// Activates a text as the next version of a script. With `check`, only checks the text.
+    /// Activates `text` as the next version of a script. With `check`, only validates it.
     ApplyScript { name: String, text: String, check: Option<bool> }
-    /// Activates an older `version` of a script: the previous one by default.
+    /// Rolls a script back to an earlier `version`, by default the previous one.
     RollbackScript { name: String, version: Option<u32> }
     /// Removes a script and its rules.
     RemoveScript { name: String }
     /// Lists the functions that scripts can call.
     ListFunctions {}
-    /// Lists the problems of rules at this node that raise an alarm.
+    /// Lists the rule problems on this node that raise alarms.
     ListProblems {}
-    /// Reads the directory now.
+    /// Reloads the rules directory.
     Reload {}
-    /// Returns the figures of all rules or of one `rule`, in the cluster or at one `node`.
+    /// Returns statistics for all rules or one `rule`, across the cluster or on one `node`.
     GetStats { rule: Option<String>, node: Option<String> }
-    /// Returns the `last` messages of a rule at this node, 100 by default.
+    /// Returns the most recent messages that a rule received. `last` defaults to 100.
     GetHistory { rule: String, last: Option<usize> }
-    /// Waits up to `seconds` (30) for the next `calls` (10) at this node. `topic` is a filter.
+    /// Traces the next `calls` (default 10), waiting up to `seconds` (default 30). `topic` is a topic filter.
     TraceRules { rule: Option<String>, topic: Option<String>, calls: Option<usize>, seconds: Option<u64> }
-    /// Returns the state of a rule at the nodes that run the rule, or at one `node`.
+    /// Returns the state of a rule on all nodes that run it, or on one `node`.
     GetState { rule: String, node: Option<String> }
-    /// Clears the state of a rule at the nodes that run the rule, or at one `node`.
+    /// Clears the state of a rule on all nodes that run it, or on one `node`.
     ResetState { rule: String, node: Option<String> }
 }
 
-/// Compares a text with the active version of a script, on the last messages.
+/// Compares an edited script with the active version by running both on recent messages.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TryScript {
-    /// Name of the script. REST has it in the path.
+    /// Script name. In the REST API, it is part of the path.
     #[cfg_attr(feature = "openapi", schema(ignore))]
     pub name: String,
-    /// New text.
+    /// Source of the edited script.
     pub text: String,
-    /// Messages of each rule: 500 by default.
+    /// Number of recent messages to test per rule. Defaults to 500.
     pub last: Option<usize>,
-    /// Messages for rules that have seen none, in the format of `primer rule test --stdin`.
+    /// Sample messages for rules that have not received any, in the format of `primer rule test --stdin`.
     pub messages: Option<Vec<Value>>,
-    /// One message in that format, to try in place of the last ones. Its calls are shown also if they do not differ.
+    /// A single message to test instead of the recent ones. Its calls are returned even if the results are the same.
     pub message: Option<Value>,
 }
 
-/// Functions that scripts can call, beside those of Rhai.
+/// Functions available to scripts, in addition to Rhai's built-ins.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FunctionList {
-    /// Functions in the order of the reference.
+    /// Functions, in the same order as in the reference.
     pub functions: Vec<ScriptFunction>,
 }
 
@@ -87,13 +87,13 @@ pub struct FunctionList {
 pub struct ScriptFunction {
     /// Title of its section in the reference.
     pub section: String,
-    /// Call with the names of the parameters.
+    /// Signature, including parameter names.
     pub signature: String,
     /// Description in Markdown.
     pub description: String,
 }
 
-/// Rules of the wanted nodes. All other lists are those of the node that is asked.
+/// Rules on the selected nodes. The other fields describe the responding node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct RuleList {
     /// Active rules.
@@ -102,13 +102,13 @@ pub struct RuleList {
     pub scripts: Vec<Script>,
     /// Names of the lookup tables.
     pub tables: Vec<String>,
-    /// Errors in the files of lookup tables.
+    /// Errors in lookup table files.
     pub table_errors: Vec<String>,
     /// Warnings about the active scripts.
     pub warnings: Vec<String>,
-    /// Directory of scripts.
+    /// Rules directory.
     pub directory: Option<String>,
-    /// Nodes that have not answered, and so do not count.
+    /// Nodes that did not respond and are not included.
     #[serde(default)]
     pub missing: Vec<String>,
 }
@@ -117,11 +117,11 @@ pub struct RuleList {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleRow {
-    /// Identifier.
+    /// Rule ID.
     pub id: String,
-    /// Topic filter, queue or log from which the messages come.
+    /// Topic filter, queue or log that the rule reads from.
     pub source: String,
-    /// Silence for which the rule waits.
+    /// For a `silence` rule, how long a topic must be silent, in milliseconds.
     pub silence_ms: Option<u64>,
     /// `ingress` or `queued`.
     pub stage: String,
@@ -129,13 +129,13 @@ pub struct RuleRow {
     pub script: String,
     /// Line in the script.
     pub line: usize,
-    /// Queue that a rule of stage `queued` consumes.
+    /// Queue that a `queued` rule consumes from.
     pub queue: Option<String>,
-    /// Fate of a message whose call fails.
+    /// What happens to a message when the call fails.
     pub on_error: String,
-    /// Limit of the processor time of a call.
+    /// CPU time limit per call, in milliseconds.
     pub timeout_ms: u64,
-    /// Topics and queues that the text of the rule names.
+    /// Output topics and queues that appear as literals in the script.
     pub targets: Vec<String>,
     /// Backlog and counters.
     #[serde(flatten)]
@@ -146,25 +146,25 @@ pub struct RuleRow {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleStatus {
-    /// Number of messages that wait for a rule of stage `queued`.
+    /// Number of messages waiting to be processed by a `queued` rule.
     pub waiting: Option<u64>,
-    /// True if the rule rests at a node, because too many calls have reached a limit.
+    /// True if the rule is suspended on any node because it repeatedly exceeded a limit.
     pub is_resting: bool,
     /// Counters.
     pub stats: RuleStats,
-    /// Last failure at one of the nodes. Missing for viewers, because a failure can quote a payload.
+    /// Most recent error on one of the nodes. Hidden from viewers because it may contain payload data.
     pub last_failure: Option<String>,
-    /// Fields that the rule reads, and that no payload has had since the script was loaded. Empty for viewers.
+    /// Fields that the rule reads but that have not appeared in any payload since it was loaded. Empty for viewers.
     #[serde(default)]
     pub missing_fields: Vec<crate::fields::MissingField>,
 }
 
-/// Figures of rules.
+/// Rule statistics.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct StatusByRule {
-    /// Figures by identifier.
+    /// Statistics by rule ID.
     pub rules: BTreeMap<String, RuleStatus>,
-    /// Nodes that have not answered, and so do not count.
+    /// Nodes that did not respond and are not included.
     #[serde(default)]
     pub missing: Vec<String>,
 }
@@ -179,7 +179,7 @@ pub struct Script {
     pub active: Option<u32>,
     /// Versions, oldest first.
     pub versions: Vec<ScriptVersion>,
-    /// Error in the last text.
+    /// Error from the most recent attempt to load the script.
     pub error: Option<String>,
 }
 
@@ -187,17 +187,17 @@ pub struct Script {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScriptVersion {
-    /// Number.
+    /// Version number.
     pub version: u32,
     /// `file` or `applied`.
     pub from: String,
-    /// Size of the text.
+    /// Size of the source in bytes.
     pub bytes: usize,
-    /// Milliseconds since 1970.
+    /// Creation time, in milliseconds since the Unix epoch.
     pub time: u64,
 }
 
-/// Text of a version.
+/// Source of a script version.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ScriptText {
@@ -205,7 +205,7 @@ pub struct ScriptText {
     pub name: String,
     /// Number of the version.
     pub version: u32,
-    /// Text.
+    /// Source code.
     pub text: String,
 }
 
@@ -213,42 +213,55 @@ pub struct ScriptText {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Applied {
-    /// Number of the new version; missing after a check.
+    /// New version number. Absent if the script was only checked.
     pub version: Option<u32>,
-    /// Identifiers of the rules.
+    /// IDs of the script's rules.
     pub rules: Vec<String>,
     /// Warnings about the script.
     pub warnings: Vec<String>,
 }
 
-/// Version that is active again.
+/// Result of a rollback.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RolledBack {
-    /// Number.
+    /// Version number.
     pub version: u32,
 }
 
-/// Problems of rules that raise an alarm.
+/// Rule problems that raise alarms.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RuleProblems {
-    /// Identifiers of the rules that rest.
-    pub resting: Vec<String>,
+    /// IDs of suspended rules.
+    pub suspended: Vec<String>,
+    /// Rules whose recent calls all failed.
+    pub failing: Vec<FailingRule>,
     /// Description of each field name that is probably misspelled.
     pub misspelled_fields: Vec<String>,
 }
 
-/// Result of reading the directory.
+/// Rule whose last three or more calls failed, the latest within the past minute.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FailingRule {
+    /// Rule ID.
+    pub rule: String,
+    /// Number of consecutive failed calls.
+    pub failed: u64,
+    /// Most recent error. May contain payload data.
+    pub error: String,
+}
+
+/// Result of reloading the rules directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ReloadReport {
     /// Scripts that are now active.
     pub loaded: Vec<String>,
-    /// Scripts whose files are gone.
+    /// Scripts whose files were deleted.
     pub removed: Vec<String>,
-    /// Files that were not loaded.
+    /// Files that failed to load.
     pub failed: Vec<FailedFile>,
 }
 
-/// File that was not loaded.
+/// File that failed to load.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FailedFile {
     /// Name.
@@ -257,7 +270,7 @@ pub struct FailedFile {
     pub error: String,
 }
 
-/// Last messages of a rule.
+/// Recent messages received by a rule.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleHistory {
@@ -269,32 +282,32 @@ pub struct RuleHistory {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleCalls {
-    /// Calls. Those of one node are in their order.
+    /// Calls, in order for each node.
     pub calls: Vec<RuleCall>,
-    /// Nodes that do not answer.
+    /// Nodes that did not respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
 }
 
-/// Call of a rule, step by step.
+/// Details of one rule call.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleCall {
-    /// Identifier of the rule.
+    /// Rule ID.
     pub rule: String,
-    /// Given message.
+    /// Input message.
     pub message: Value,
     /// Verdict or failure.
     pub verdict: String,
-    /// Message after the call, if the rule has changed it.
+    /// Message after the call, if the rule modified it.
     pub changed: Option<Value>,
-    /// Messages that the rule has made.
+    /// Messages produced by the call.
     pub outputs: Vec<RuleOutput>,
-    /// Changed keys of the state.
+    /// State keys that changed.
     pub state: Vec<String>,
     /// Variables at the end of the call.
     pub variables: Option<BTreeMap<String, String>>,
-    /// Lines of `print`.
+    /// Lines written by `print`.
     pub prints: Option<Vec<String>>,
     /// Number of operations.
     pub operations: u64,
@@ -302,13 +315,13 @@ pub struct RuleCall {
     pub micros: u64,
 }
 
-/// Message that a call has made.
+/// Message produced by a rule call.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleOutput {
     /// Topic, or `$queue/NAME`.
     pub to: String,
-    /// Delay.
+    /// Delivery delay in milliseconds.
     pub delay_ms: Option<u64>,
     /// Message.
     pub message: Value,
@@ -320,18 +333,18 @@ pub struct RuleOutput {
 pub struct StateEntries {
     /// Values by key.
     pub entries: BTreeMap<String, Value>,
-    /// Node of a cluster that has `entries`.
+    /// Cluster node that `entries` came from.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
-    /// Entries of the other nodes by name, for a rule with a separate state at each node.
+    /// Entries from other nodes, by node name, if the rule has separate state on each node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_nodes: BTreeMap<String, BTreeMap<String, Value>>,
-    /// Nodes that have not answered.
+    /// Nodes that did not respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
-    /// Number of entries that do not fit into the answer.
+    /// Number of entries omitted because of the response size limit.
     pub left_out: usize,
-    /// Size of the whole state.
+    /// Total size of the state in bytes.
     pub bytes: usize,
 }
 
@@ -340,7 +353,7 @@ pub struct StateEntries {
 pub struct StateCleared {
     /// Number of entries.
     pub entries: usize,
-    /// Nodes that have not answered.
+    /// Nodes that did not respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
 }
@@ -349,9 +362,9 @@ pub struct StateCleared {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Difference {
-    /// Rules of both texts.
+    /// Rules defined in either version.
     pub rules: Vec<RuleDifference>,
-    /// False if the run has stopped after 5 seconds.
+    /// False if the run hit its 5-second time limit.
     pub is_complete: bool,
 }
 
@@ -359,38 +372,38 @@ pub struct Difference {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RuleDifference {
-    /// Identifier of the rule.
+    /// Rule ID.
     pub id: String,
-    /// Number of messages that were tried.
+    /// Number of messages tested.
     pub messages: usize,
-    /// Number of messages with other effects.
+    /// Number of messages with different results.
     pub differing: usize,
     /// Outcomes, largest change first.
     pub outcomes: Vec<Outcome>,
-    /// First differing messages.
+    /// The first few messages with different results.
     pub cases: Vec<DifferingCase>,
 }
 
-/// Verdict or target of calls.
+/// Number of times that a verdict or an output destination occurred in each version.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Outcome {
-    /// Rest of a sentence about messages, such as `go to alarms`.
+    /// Label, such as `Result "ok"` or `Output to alarms`.
     pub name: String,
-    /// Count with the active text.
+    /// Count with the active version.
     pub before: u64,
-    /// Count with the new text.
+    /// Count with the edited version.
     pub after: u64,
 }
 
-/// Message on which the two texts differ.
+/// Message for which the two versions give different results.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DifferingCase {
     /// Message.
     pub message: Value,
-    /// Calls of the active text.
+    /// Calls made with the active version.
     pub before: Vec<RuleCall>,
-    /// Calls of the new text.
+    /// Calls made with the edited version.
     pub after: Vec<RuleCall>,
 }

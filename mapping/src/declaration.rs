@@ -40,8 +40,8 @@ pub(crate) mod declarations {
 
     use super::*;
 
-    /// Makes a rule: its identifier (1 to 64 of `A-Z a-z 0-9 . _ -`), its source (a topic filter, an array of them,
-    /// `$queue/NAME`, `$dead/NAME` or `$log/NAME`), and the function that is called with each message.
+    /// Defines a rule that calls `function` for each message. `id` is 1 to 64 characters from `A-Z a-z 0-9 . _ -`.
+    /// `source` is a topic filter, an array of filters, `$queue/NAME`, `$dead/NAME` or `$log/NAME`.
     #[rhai_fn(name = "rule", return_raw)]
     pub fn rule(
         ctx: NativeCallContext,
@@ -52,7 +52,7 @@ pub(crate) mod declarations {
         declare(&ctx, &id, &source, None, None, function)
     }
 
-    /// The same with options.
+    /// Defines a rule with [options](#options).
     #[rhai_fn(name = "rule", return_raw)]
     pub fn rule_with(
         ctx: NativeCallContext,
@@ -64,8 +64,8 @@ pub(crate) mod declarations {
         declare(&ctx, &id, &source, Some(options), None, function)
     }
 
-    /// Makes a rule without messages, whose function is called at the end of each period of the clock (as `"1m"`). A
-    /// rule that needs both has the option `every`.
+    /// Defines a timer rule, which runs at the end of each clock-aligned `period`, such as `"1m"`. For a rule that also
+    /// handles messages, use the `every` option.
     #[rhai_fn(name = "every", return_raw)]
     pub fn every(
         ctx: NativeCallContext,
@@ -77,8 +77,8 @@ pub(crate) mod declarations {
         declare(&ctx, &id, &format!("{QUEUE}{EVERY}{id}").into(), Some(options), None, function)
     }
 
-    /// Makes a rule that notices silence: its function is called once for each topic that has sent nothing for a time
-    /// (`after`, as `"10m"`), with the last message. A topic counts from its first message on.
+    /// Defines a rule that runs once for each topic that has been silent for the duration `after`, such as `"10m"`. The
+    /// function receives the topic's last message. A topic is tracked from its first message.
     #[rhai_fn(name = "silence", return_raw)]
     pub fn silence(
         ctx: NativeCallContext,
@@ -90,8 +90,8 @@ pub(crate) mod declarations {
         silence_with(ctx, id, source, after, Map::new(), function)
     }
 
-    /// The same with options. With `returns: true` the function is called as well with the message with which a topic
-    /// begins, or returns; `msg.silent` tells the two apart.
+    /// Defines a silence rule with options. With `returns: true`, the function also runs for a topic's first message
+    /// and for the first message after a silence. Check `msg.silent` to tell the cases apart.
     #[rhai_fn(name = "silence", return_raw)]
     pub fn silence_with(
         ctx: NativeCallContext,
@@ -101,7 +101,7 @@ pub(crate) mod declarations {
         mut options: Map,
         function: FnPtr,
     ) -> Result<(), Box<EvalAltResult>> {
-        let silence = read_silence(&after, &mut options).map_err(|error| format!("silence {:?}: {error}", &*id))?;
+        let silence = read_silence(&after, &mut options).map_err(|error| format!("rule {:?}: {error}", &*id))?;
         declare(&ctx, &id, &source, Some(options), Some(silence), function)
     }
 }
@@ -110,11 +110,13 @@ pub(crate) mod declarations {
 fn read_silence(after: &Dynamic, options: &mut Map) -> Result<Silence, String> {
     let after = duration::of(after)?;
     if after.is_zero() {
-        return Err("a silence has a length".to_owned());
+        return Err("silence duration must be greater than zero".to_owned());
     }
     let tells_return = match options.remove("returns") {
         None => false,
-        Some(value) => value.as_bool().map_err(|_| format!("returns is true or false, and not {}", shown(&value)))?,
+        Some(value) => {
+            value.as_bool().map_err(|_| format!("`returns` must be true or false, got {}", shown(&value)))?
+        }
     };
     // A message that cannot be recorded for silence is not lost: the failure is counted, and the
     // message needs no handling.
@@ -136,11 +138,11 @@ fn declare(
     function: FnPtr,
 ) -> Result<(), Box<EvalAltResult>> {
     let collector = ctx.tag().and_then(|tag| tag.read_lock::<Loading>()?.collector.clone().try_cast::<Collector>());
-    let collector = collector.ok_or("rule() is for the file itself: a rule cannot make rules")?;
+    let collector = collector.ok_or("rules must be defined at the top level of a script, not inside a rule")?;
     let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if id.is_empty() || id.len() > ID_BYTES_MAX || !id.chars().all(is_valid) {
         return Err(format!(
-            "the identifier {:?} is not one: 1 to {ID_BYTES_MAX} of A-Z a-z 0-9 . _ -",
+            "invalid rule ID {:?}: must be 1 to {ID_BYTES_MAX} letters, digits, dots, underscores or hyphens",
             &id[..id.floor_char_boundary(80)]
         )
         .into());
@@ -148,7 +150,7 @@ fn declare(
     let source = Source::read(source).map_err(|error| format!("rule {id:?}: {error}"))?;
     let mut rules = collector.0.lock();
     if rules.len() >= RULES_PER_FILE_MAX {
-        return Err(format!("a file has at most {RULES_PER_FILE_MAX} rules").into());
+        return Err(format!("too many rules in one script (maximum {RULES_PER_FILE_MAX})").into());
     }
     rules.push(Declared { id: id.to_owned(), source, options, silence, function, at: ctx.call_position() });
     Ok(())

@@ -15,7 +15,7 @@ const DURATION_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 /// # Errors
 /// The value is not a duration, or is longer than ten years. The message contains the value.
 pub(crate) fn of(value: &Dynamic) -> Result<Duration, String> {
-    let wrong = || format!("{} is not a duration: write milliseconds, or a text such as \"5s\"", shown(value));
+    let wrong = || format!("invalid duration {}: expected milliseconds or a string such as \"5s\"", shown(value));
     let duration = if let Some(ms) = values::as_int(value) {
         Duration::from_millis(u64::try_from(ms).map_err(|_| wrong())?)
     } else {
@@ -23,14 +23,14 @@ pub(crate) fn of(value: &Dynamic) -> Result<Duration, String> {
         duration_ms(&text).map(Duration::from_millis).ok_or_else(wrong)?
     };
     if duration > DURATION_MAX {
-        return Err(format!("{} is longer than ten years", shown(value)));
+        return Err(format!("duration must be at most 10 years, got {}", shown(value)));
     }
     Ok(duration)
 }
 
 /// Returns the error message for a text that is not a duration.
 pub(crate) fn expected(text: &str) -> String {
-    format!("\"{text}\" is no length of time; write numbers with ms, s, m, h, d or w, like \"250ms\" or \"1h30m\"")
+    format!("invalid duration {text:?}: expected a number and a unit (ms, s, m, h, d or w), such as \"1h30m\"")
 }
 
 /// Returns a value in the form used in error messages.

@@ -27,9 +27,9 @@ use crate::{
 
 /// Constants available in every script, with their descriptions.
 pub(crate) const CONSTANTS: [(&str, &str); 3] = [
-    ("ok", "The verdict that the message is done with; at stage `ingress`, that it goes on."),
-    ("drop", "The verdict that the message ends here."),
-    ("state", "What the rule remembers from message to message."),
+    ("ok", "Verdict that acknowledges the message. In an `ingress` rule, it lets the message through."),
+    ("drop", "Verdict that discards the message."),
+    ("state", "The rule's persistent [state](#state)."),
 ];
 
 /// Engines of both stages, with their functions.
@@ -122,7 +122,7 @@ fn built(host: &Host, stage: Stage) -> Engine {
 
 /// Returns the error of `sleep`. Rhai's own `sleep` would block the thread.
 fn asleep() -> Result<(), Box<EvalAltResult>> {
-    Err("rules do not sleep: end with retry(delay), or enqueue with a delay".into())
+    Err("`sleep` is not available in rules (hint: return `retry(delay)`, or enqueue the message with a delay)".into())
 }
 
 fn bound(engine: &mut Engine, limits: &Limits) {

@@ -163,7 +163,7 @@ impl Executor {
         };
         let origin = &message.content().origin;
         if origin.hops >= self.limits.hops {
-            let text = format!("the message has gone through {} rules", origin.hops);
+            let text = format!("hop limit reached: message has already passed through {} rules", origin.hops);
             return failed(Failure::new(FailureReason::Hops, Position::NONE, text), None);
         }
         let mut context = self.contexts[shard()].lock().pop().unwrap_or_else(|| CallContext::new(&self.function));
@@ -263,7 +263,9 @@ fn verdict(function: &Function, scope: &Scope<'_>, value: Dynamic) -> Result<(Ve
     let changed = parameter.and_then(|(_, _, value)| value.read_lock::<Msg>().map(|message| message.clone()));
     match changed {
         Some(message) => Ok((verdict, message)),
-        None => Err(wrong(format!("{} is not a message any more", function.parameter))),
+        None => {
+            Err(wrong(format!("parameter `{}` was overwritten with a value that is not a message", function.parameter)))
+        }
     }
 }
 
@@ -301,5 +303,5 @@ fn shown_variable(value: &Dynamic) -> String {
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    format!("a function of the program panicked: {}", text.unwrap_or("it does not say why"))
+    format!("native function panicked: {}", text.unwrap_or("unknown cause"))
 }

@@ -58,7 +58,7 @@ impl std::fmt::Display for FailureReason {
 }
 
 /// Remedy for a call that needs more memory.
-pub(crate) const MEMORY_ADVICE: &str = "rules.memory_limit bounds the memory of a call";
+pub(crate) const MEMORY_ADVICE: &str = "raise `rules.memory_limit`";
 
 /// Maximum length of a failure message in bytes. Messages may contain text from the script, and go to the log.
 const MESSAGE_BYTES_MAX: usize = 1_024;
@@ -115,7 +115,7 @@ pub(crate) struct Fault(pub(crate) FailureReason, pub(crate) String);
 impl Fault {
     /// Returns the fault of a call that has used up its time.
     pub(crate) fn timeout() -> Self {
-        let text = "the call takes more time than allowed: see rules.timeout and rules.ingress_timeout";
+        let text = "time limit exceeded (hint: see `rules.timeout` and `rules.ingress_timeout`)";
         Self(FailureReason::Time, text.to_owned())
     }
 
@@ -144,11 +144,11 @@ fn described(error: &EvalAltResult) -> (FailureReason, String) {
             None => (FailureReason::Error, without_place()),
         },
         E::ErrorFunctionNotFound(signature, _) => (FailureReason::Error, wrong_types(signature)),
-        E::ErrorStackOverflow(..) => (FailureReason::Depth, "more functions are in each other than allowed".into()),
+        E::ErrorStackOverflow(..) => (FailureReason::Depth, "maximum call depth exceeded".into()),
         E::ErrorDataTooLarge(what, ..) => {
-            (FailureReason::Size, format!("a value is too large ({what}): {MEMORY_ADVICE}"))
+            (FailureReason::Size, format!("value too large: {what} (hint: {MEMORY_ADVICE})"))
         }
-        E::ErrorTooManyVariables(..) => (FailureReason::Size, "there are more variables than allowed".into()),
+        E::ErrorTooManyVariables(..) => (FailureReason::Size, "too many variables".into()),
         E::ErrorRuntime(value, ..) => match value.read_lock::<Fault>() {
             Some(fault) => (fault.0, fault.1.clone()),
             None => (FailureReason::Error, value.to_string()),
@@ -162,13 +162,13 @@ fn described(error: &EvalAltResult) -> (FailureReason, String) {
 fn wrong_types(signature: &str) -> String {
     const TEXT: &str = "&str | ImmutableString | String";
     let advice = if signature.contains(TEXT) {
-        ". If a text holds a number, convert it with to_number"
+        " (hint: use `to_number` to convert a string to a number)"
     } else if signature.contains("()") {
-        ". A missing field is (): give it a default with ??"
+        " (hint: a missing field is `()`; provide a default with `??`)"
     } else {
         ""
     };
-    format!("Function not found: {}{advice}", signature.replace(TEXT, "text"))
+    format!("function not found: {}{advice}", signature.replace(TEXT, "string"))
 }
 
 fn plain(error: &EvalAltResult) -> String {

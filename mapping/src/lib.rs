@@ -46,6 +46,7 @@ mod timer;
 mod unused_results;
 mod values;
 
+pub use primer_diagnostic::Diagnostic;
 pub use rhai;
 
 pub use self::{

@@ -1,5 +1,6 @@
 //! Errors in rule files, shown with the affected line.
 
+use primer_diagnostic::Diagnostic;
 use rhai::Position;
 
 /// Error in a rule file.
@@ -13,6 +14,8 @@ pub struct LoadError {
     pub column: usize,
     /// Description of the error, in one sentence.
     pub message: String,
+    /// How to fix the error. `Display` prints it below the source line.
+    pub hint: Option<String>,
     /// Text of the line.
     pub text: String,
 }
@@ -21,14 +24,16 @@ pub struct LoadError {
 const TEXT_BYTES_MAX: usize = 240;
 
 impl LoadError {
-    pub(crate) fn new(file: &str, script: &str, at: Position, message: impl Into<String>) -> Self {
+    pub(crate) fn new(file: &str, script: &str, at: Position, error: impl Into<Diagnostic>) -> Self {
+        let Diagnostic { message, hint } = error.into();
         let line = at.line().unwrap_or(0);
         let text = line.checked_sub(1).and_then(|index| script.lines().nth(index)).unwrap_or_default();
         Self {
             file: file.to_owned(),
             line,
             column: at.position().unwrap_or(0),
-            message: message.into(),
+            message,
+            hint,
             text: text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned(),
         }
     }
@@ -36,9 +41,9 @@ impl LoadError {
 
 impl LoadError {
     /// Creates an error that concerns a whole line.
-    pub(crate) fn at_line(file: &str, script: &str, line: usize, message: impl Into<String>) -> Self {
+    pub(crate) fn at_line(file: &str, script: &str, line: usize, error: impl Into<Diagnostic>) -> Self {
         let at = Position::new(u16::try_from(line).unwrap_or(u16::MAX), 0);
-        Self::new(file, script, at, message)
+        Self::new(file, script, at, error)
     }
 }
 
@@ -46,7 +51,14 @@ impl std::error::Error for LoadError {}
 
 impl std::fmt::Display for LoadError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { file, line, column, message, text } = self;
+        self.write_with_source(f)?;
+        self.hint.iter().try_for_each(|hint| write!(f, "\nhint: {hint}"))
+    }
+}
+
+impl LoadError {
+    fn write_with_source(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { file, line, column, message, text, .. } = self;
         match (line, column) {
             (0, _) => return write!(f, "{file}: {message}"),
             (_, 0) => writeln!(f, "{file}:{line}: {message}")?,
@@ -61,6 +73,15 @@ impl std::fmt::Display for LoadError {
         }
         Ok(())
     }
+}
+
+/// Condenses formatted load errors to one line for the log, without the source excerpts.
+pub(crate) fn summarize(report: &str) -> Diagnostic {
+    let is_excerpt = |line: &str| line.trim_start_matches(|c: char| c == ' ' || c.is_ascii_digit()).starts_with('|');
+    let lines = report.lines().filter(|line| !line.is_empty() && !is_excerpt(line));
+    let (hints, messages): (Vec<&str>, Vec<&str>) = lines.partition(|line| line.starts_with("hint: "));
+    let hints = Vec::from_iter(hints.iter().filter_map(|line| line.strip_prefix("hint: ")));
+    Diagnostic { message: messages.join("; "), hint: (!hints.is_empty()).then(|| hints.join("; ")) }
 }
 
 /// All errors of all files.

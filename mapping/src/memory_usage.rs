@@ -101,8 +101,8 @@ impl Footprint {
     }
 }
 
-const TOO_DEEP: &str = "arrays, maps and functions are deeper in each other than allowed";
-const TOO_LARGE: &str = "the variables of the call hold more bytes than allowed";
+const TOO_DEEP: &str = "arrays, maps or closures are nested too deeply";
+const TOO_LARGE: &str = "variables exceed the memory limit";
 
 /// Returns the size of a variable in bytes, without the content of arrays and maps. Functions are measured with their
 /// captured values, because copying a function copies these as well.

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use primer_diagnostic::Diagnostic;
 use rhai::{AST, ASTNode, Array, Dynamic, Engine, Expr, FnCallExpr, Map, Position, Stmt};
 
 use crate::{
@@ -29,7 +30,7 @@ struct Own {
 }
 
 /// Returns an error for each unknown name, with its position.
-pub(crate) fn unknown(ast: &AST, engine: &Engine, catalogue: &Catalogue) -> Vec<(Position, String)> {
+pub(crate) fn unknown(ast: &AST, engine: &Engine, catalogue: &Catalogue) -> Vec<(Position, Diagnostic)> {
     let own = Own::of(ast);
     let check = Check { own: &own, engine, catalogue };
     let mut errors = Vec::new();
@@ -39,7 +40,7 @@ pub(crate) fn unknown(ast: &AST, engine: &Engine, catalogue: &Catalogue) -> Vec<
         check.walk(&destinations::only(ast, function.name, function.params.len()), &parameters, &mut errors);
     }
     // The walk can find a name several times at the same position, for instance in a closure. Each is reported once.
-    errors.sort();
+    errors.sort_by(|(at, error), (other_at, other)| (at, &error.message).cmp(&(other_at, &other.message)));
     errors.dedup();
     errors
 }
@@ -80,7 +81,7 @@ struct Check<'c> {
 impl Check<'_> {
     /// Checks one function, or the top-level code. `parameters` includes the variables captured by a closure, because
     /// Rhai looks them up by name.
-    fn walk(&self, ast: &AST, parameters: &BTreeSet<&str>, errors: &mut Vec<(Position, String)>) {
+    fn walk(&self, ast: &AST, parameters: &BTreeSet<&str>, errors: &mut Vec<(Position, Diagnostic)>) {
         let Self { own, engine, catalogue } = self;
         ast.walk(&mut |path| {
             let error = match path.last() {
@@ -148,7 +149,7 @@ impl Own {
     }
 }
 
-fn function(call: &FnCallExpr, at: Position, own: &Own, catalogue: &Catalogue) -> Option<(Position, String)> {
+fn function(call: &FnCallExpr, at: Position, own: &Own, catalogue: &Catalogue) -> Option<(Position, Diagnostic)> {
     let name = call.name.as_str();
     if call.is_operator_call() || !rhai::is_valid_identifier(name) || BUILT_IN.contains(&name) {
         return None;
@@ -167,7 +168,7 @@ fn function(call: &FnCallExpr, at: Position, own: &Own, catalogue: &Catalogue) -
     complaint("function", name, count, Some(&counts), at, own, catalogue)
 }
 
-fn method(call: &FnCallExpr, at: Position, own: &Own, catalogue: &Catalogue) -> Option<(Position, String)> {
+fn method(call: &FnCallExpr, at: Position, own: &Own, catalogue: &Catalogue) -> Option<(Position, Diagnostic)> {
     let name = call.name.as_str();
     if BUILT_IN.contains(&name) || own.is_variable(name) || own.fields.contains(name) {
         return None;
@@ -188,14 +189,14 @@ fn complaint(
     at: Position,
     own: &Own,
     catalogue: &Catalogue,
-) -> Option<(Position, String)> {
+) -> Option<(Position, Diagnostic)> {
     let arguments = |count: usize| if count == 1 { "1 argument".to_owned() } else { format!("{count} arguments") };
     let counts = counts.filter(|counts| !counts.is_empty());
     let text = match counts {
         Some(counts) if counts.contains(&count) => return None,
         Some(counts) => {
             let takes: Vec<String> = counts.iter().map(ToString::to_string).collect();
-            format!("{kind} {name:?} with {}: it takes {}", arguments(count), takes.join(" or "))
+            format!("{kind} {name:?} called with {}, expected {}", arguments(count), takes.join(" or "))
         }
         None => {
             let known = catalogue.functions.keys().chain(own.functions.keys()).map(String::as_str);
@@ -203,10 +204,10 @@ fn complaint(
             format!("unknown {kind} {name:?} with {}{hint}", arguments(count))
         }
     };
-    Some((at, text))
+    Some((at, text.into()))
 }
 
-fn unknown_variable(name: &str, at: Position, own: &Own, engine: &Engine) -> Option<(Position, String)> {
+fn unknown_variable(name: &str, at: Position, own: &Own, engine: &Engine) -> Option<(Position, Diagnostic)> {
     let is_constant = CONSTANTS.iter().any(|(constant, _)| *constant == name);
     if is_constant || own.functions.contains_key(name) {
         return None;
@@ -216,13 +217,14 @@ fn unknown_variable(name: &str, at: Position, own: &Own, engine: &Engine) -> Opt
         return None;
     }
     if own.variables.contains(name) {
-        let hint = format!("a named function sees its own only; a constant of the file is global::{name} there");
-        return Some((at, format!("variable {name:?} is not known here: {hint}")));
+        let hint =
+            format!("named functions cannot access outer variables; use `global::{name}` for a top-level constant");
+        return Some((at, Diagnostic::new(format!("variable {name:?} is not in scope")).with_hint(hint)));
     }
     let known = own.variables.iter().chain(&own.parameters).map(String::as_str).filter(|known| *known != name);
     let known = known.chain(CONSTANTS.iter().map(|(constant, _)| *constant));
     let hint = closest(name, known).map(|known| format!("; did you mean {known:?}?")).unwrap_or_default();
-    Some((at, format!("unknown variable {name:?}{hint}")))
+    Some((at, format!("unknown variable {name:?}{hint}").into()))
 }
 
 /// Returns the most similar known name, if any is similar enough.

@@ -98,36 +98,36 @@ pub(crate) const OPTIONS: [(&str, &str, &str); 13] = [
     (
         "stage",
         "`\"queued\"`, `\"ingress\"`",
-        "Behind the routing, with a durable place in its queue; or within the publish, before the routing, where the \
-         message can be changed or refused.",
+        "A `queued` rule runs after routing and reads from its own queue. An `ingress` rule runs before routing, \
+         and can modify or reject the message.",
     ),
     (
         "mode",
         "`\"at_least_once\"`, `\"at_most_once\"`",
-        "Whether a message comes again when the node stops during a call.",
+        "Whether a message is redelivered if the node stops during a call.",
     ),
     (
         "on_error",
         "`\"dead_letter\"`, `\"retry\"`, `\"pass\"`; ingress: `\"pass\"`, `\"refuse\"`, `\"drop\"`",
-        "What happens to a message whose call fails.",
+        "What happens to the message when the call fails.",
     ),
-    ("retries", "0 to 1000; 3", "How often a message comes again, before it goes to the dead letters."),
-    ("retry_delay", "a duration; `\"1s\"`", "How long it waits before each time."),
+    ("retries", "0 to 1000, default 3", "Number of retries before a message is dead-lettered."),
+    ("retry_delay", "a duration, default `\"1s\"`", "Delay before each retry."),
     (
         "key",
-        "`\"topic\"`, `\"publisher\"`, `\"none\"`, or a header's name",
-        "What the messages of a rule on a topic are kept in order by.",
+        "`\"topic\"`, `\"publisher\"`, `\"none\"`, or a header name",
+        "Messages with the same key are processed in order. Topic sources only.",
     ),
-    ("max_messages", "a number", "The most messages that wait for a rule on a topic."),
-    ("max_bytes", "a number", "The most bytes that wait for a rule on a topic."),
-    ("overflow", "`\"drop_oldest\"`, `\"dead_letter\"`, `\"reject\"`", "What happens beyond either."),
-    ("from", "`\"oldest\"`, `\"now\"`", "Where a rule on a queue begins."),
-    ("may_loop", "`true`, `false`", "Whether the rule may stand in a circle of rules."),
-    ("timeout", "a duration", "The most time of a call, if that is to be less than the limit of the stage."),
+    ("max_messages", "a number", "Maximum number of messages in the rule's queue. Topic sources only."),
+    ("max_bytes", "a number", "Maximum size of the rule's queue in bytes. Topic sources only."),
+    ("overflow", "`\"drop_oldest\"`, `\"dead_letter\"`, `\"reject\"`", "What happens when the rule's queue is full."),
+    ("from", "`\"oldest\"`, `\"now\"`", "Where to start reading a queue or log."),
+    ("may_loop", "`true`, `false`", "Allows the rule to be part of a message loop."),
+    ("timeout", "a duration", "Time limit per call. Cannot exceed the limit for the stage."),
     (
         "every",
-        "a duration, from `\"100ms\"`",
-        "The rule is also called at the end of each such period of the clock (UTC), with `msg.tick`.",
+        "a duration, at least `\"100ms\"`",
+        "Also runs the rule at the end of each period, aligned to the UTC clock, with `msg.tick` set.",
     ),
 ];
 
@@ -185,7 +185,7 @@ impl RuleOptions {
         let allowed = match (stage, source) {
             (Stage::Ingress, Source::Topics(_)) => INGRESS,
             (Stage::Ingress, Source::Queue(_)) => {
-                return Err("a rule of stage \"ingress\" has a topic filter as its source, and no queue".into());
+                return Err("the source of an ingress rule must be a topic filter, not a queue or log".into());
             }
             (Stage::Queued, Source::Topics(_)) => GROUP_TOPIC,
             (Stage::Queued, Source::Queue(_)) => GROUP_QUEUE,
@@ -198,9 +198,7 @@ impl RuleOptions {
             options.set(name, value, timeout_of(stage))?;
         }
         if options.mode == Delivery::AtMostOnce && options.on_error == OnError::Retry {
-            return Err(
-                "with mode \"at_most_once\" no message comes again: on_error is \"dead_letter\" or \"pass\"".into()
-            );
+            return Err("`on_error` must be \"dead_letter\" or \"pass\" when `mode` is \"at_most_once\"".into());
         }
         Ok(options)
     }
@@ -213,7 +211,7 @@ impl RuleOptions {
             }
             "on_error" => self.on_error = on_error(self.stage, value)?,
             "retries" => self.retries = number(name, value, 0, 1_000)? as u32,
-            "retry_delay" => self.retry_delay = duration::of(value).map_err(|error| format!("{name}: {error}"))?,
+            "retry_delay" => self.retry_delay = duration::of(value).map_err(|error| format!("`{name}`: {error}"))?,
             "key" => self.key = key(value)?,
             "max_messages" => self.max_messages = Some(number(name, value, 1, i64::MAX)?),
             "max_bytes" => self.max_bytes = Some(number(name, value, 1, i64::MAX)?),
@@ -228,10 +226,10 @@ impl RuleOptions {
             "from" => self.from = one_of(name, value, &[("oldest", Begin::Oldest), ("now", Begin::Now)])?,
             "may_loop" => self.may_loop = one_of_bool(name, value)?,
             "timeout" => {
-                let timeout = duration::of(value).map_err(|error| format!("{name}: {error}"))?;
+                let timeout = duration::of(value).map_err(|error| format!("`{name}`: {error}"))?;
                 if timeout.is_zero() || timeout > timeout_max {
                     let most_ms = timeout_max.as_millis();
-                    return Err(format!("timeout is at most {most_ms} ms here, and not {}", shown(value)));
+                    return Err(format!("`timeout` must be between 1 and {most_ms} ms, got {}", shown(value)));
                 }
                 self.timeout = Some(timeout);
             }
@@ -244,11 +242,11 @@ impl RuleOptions {
 
 fn unknown(name: &str, stage: Stage, source: &Source, allowed: &[&str]) -> String {
     let rule = match (stage, source) {
-        (Stage::Ingress, _) => "a rule of stage \"ingress\"",
+        (Stage::Ingress, _) => "an ingress rule",
         (Stage::Queued, Source::Topics(_)) => "a rule on a topic",
         (Stage::Queued, Source::Queue(_)) => "a rule on a queue",
     };
-    format!("{rule} has no option {name:?}; allowed are {}", allowed.join(", "))
+    format!("unknown option {name:?} for {rule}, expected one of: {}", allowed.join(", "))
 }
 
 fn on_error(stage: Stage, value: &Dynamic) -> Result<OnError, String> {
@@ -270,7 +268,7 @@ fn key(value: &Dynamic) -> Result<KeyBy, String> {
         "topic" => Ok(KeyBy::Topic),
         "publisher" => Ok(KeyBy::Publisher),
         "none" => Ok(KeyBy::None),
-        "" => Err(format!("key is \"topic\", \"publisher\", \"none\" or a header's name, and not {}", shown(value))),
+        "" => Err(format!("`key` must be \"topic\", \"publisher\", \"none\" or a header name, got {}", shown(value))),
         header => Ok(KeyBy::Header(header.to_owned())),
     }
 }
@@ -282,19 +280,19 @@ fn one_of<T: Copy>(name: &str, value: &Dynamic, allowed: &[(&str, T)]) -> Result
         return Ok(*found);
     }
     let words: Vec<String> = allowed.iter().map(|(word, _)| format!("{word:?}")).collect();
-    Err(format!("{name} is {}, and not {}", words.join(" or "), shown(value)))
+    Err(format!("`{name}` must be {}, got {}", words.join(" or "), shown(value)))
 }
 
 fn one_of_bool(name: &str, value: &Dynamic) -> Result<bool, String> {
-    value.as_bool().map_err(|_| format!("{name} is true or false, and not {}", shown(value)))
+    value.as_bool().map_err(|_| format!("`{name}` must be true or false, got {}", shown(value)))
 }
 
 fn number(name: &str, value: &Dynamic, least: i64, most: i64) -> Result<u64, String> {
     let is_in = |number: &i64| (least..=most).contains(number);
     let number = crate::values::as_int(value).filter(is_in).and_then(|number| u64::try_from(number).ok());
     number.ok_or_else(|| match most {
-        i64::MAX => format!("{name} is a number from {least} on, and not {}", shown(value)),
-        _ => format!("{name} is a number from {least} to {most} here, and not {}", shown(value)),
+        i64::MAX => format!("`{name}` must be an integer of at least {least}, got {}", shown(value)),
+        _ => format!("`{name}` must be an integer between {least} and {most}, got {}", shown(value)),
     })
 }
 

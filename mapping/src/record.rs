@@ -114,7 +114,7 @@ pub fn from_json(value: &Value) -> Result<Msg, RecordError> {
     let all = Members::of(value, &MEMBERS)?;
     let topic = all.text("topic")?.ok_or(RecordError::Missing("topic"))?;
     if let Err(error) = check_topic(topic) {
-        return Err(bad("topic", &json!(topic), format!("a topic to publish to: it {error}")));
+        return Err(bad("topic", &json!(topic), format!("a valid publish topic ({error})")));
     }
     let payload = match all.get("payload") {
         Some(Value::Object(_) | Value::Array(_) | Value::Number(_) | Value::Bool(_))
@@ -123,7 +123,7 @@ pub fn from_json(value: &Value) -> Result<Msg, RecordError> {
             Some(all.get("payload").map(Value::to_string).unwrap_or_default().into_bytes())
         }
         Some(null @ Value::Null) => {
-            return Err(bad("payload", null, "a text, an object, an array, a number or a boolean"));
+            return Err(bad("payload", null, "a string, object, array, number or boolean"));
         }
         _ => all.bytes("payload", "payload_base64")?,
     };
@@ -159,7 +159,7 @@ pub fn from_json(value: &Value) -> Result<Msg, RecordError> {
 
 fn dead(value: &Value) -> Result<(Arc<str>, &'static str, u32), RecordError> {
     let Value::Object(_) = value else {
-        return Err(bad("dead", value, "{\"queue\":NAME,\"reason\":WHY,\"deliveries\":N}"));
+        return Err(bad("dead", value, "{\"queue\":NAME,\"reason\":REASON,\"deliveries\":N}"));
     };
     let all = Members::of(value, &DEAD_MEMBERS)?;
     let reason = all.text("reason")?.ok_or(RecordError::Missing("reason"))?;
@@ -178,19 +178,15 @@ fn properties(all: &Members<'_>) -> Result<Vec<u8>, RecordError> {
         let is_whole = Properties::of(&whole).all(|property| put(&mut encoded, property));
         let named = ["headers", "content_type", "response_topic", "correlation_base64"];
         if let Some(other) = named.iter().find(|name| all.get(name).is_some()) {
-            return Err(bad(other, &json!("beside properties_base64"), "in one of both only"));
+            return Err(RecordError::Conflict(other, "properties_base64"));
         }
         if !is_whole || encoded.len() != whole.len() {
-            return Err(bad(
-                "properties_base64",
-                &json!(STANDARD.encode(&whole)),
-                "properties as MQTT 5.0 encodes them",
-            ));
+            return Err(bad("properties_base64", &json!(STANDARD.encode(&whole)), "encoded MQTT 5.0 properties"));
         }
         return Ok(whole);
     }
     let mut add = |member: &'static str, property: Property<'_>| {
-        let long = || bad(member, &json!("longer than 65,535 bytes"), "no longer than that");
+        let long = || RecordError::TooLong(member);
         if put(&mut encoded, property) { Ok(()) } else { Err(long()) }
     };
     if let Some(text) = all.text("content_type")? {
@@ -202,7 +198,7 @@ fn properties(all: &Members<'_>) -> Result<Vec<u8>, RecordError> {
     if let Some(bytes) = all.base64("correlation_base64")? {
         add("correlation_base64", Property::CorrelationData(&bytes))?;
     }
-    let wrong = |value: &Value| bad("headers", value, "{NAME: TEXT or [TEXTS]}");
+    let wrong = |value: &Value| bad("headers", value, "an object whose values are strings or arrays of strings");
     match all.get("headers") {
         None => {}
         Some(Value::Object(headers)) => {

@@ -25,9 +25,9 @@ type Functions = Vec<(String, String)>;
 const INTRODUCTION: &str = "\
 # Rules: reference
 
-This page is generated from the program (`UPDATE=1 cargo test reference`).
+This page is generated from the source code (`UPDATE=1 cargo test reference`).
 
-A rule consists of an identifier, a source and a function:
+A rule has an ID, a source and a function:
 
 ```rust
 rule(\"overheat\", \"sensors/+/temp\", |msg| {
@@ -36,23 +36,24 @@ rule(\"overheat\", \"sensors/+/temp\", |msg| {
 });
 ```
 
-Rules are written in [Rhai](https://rhai.rs/book/), with its operators, `if`, `switch`, loops, functions and
-closures, and its functions for texts, arrays, maps, blobs and numbers. `eval`, `import` and `sleep` are not available.
-Rules can read the variables that the file defines outside of rules, but cannot change them; `state` keeps data between
-messages. A named function (`fn`) can use only its own variables, and constants of the file as `global::NAME`.
+Rules are written in [Rhai](https://rhai.rs/book/). Its standard library is available, with these differences:
 
-Unlike in plain Rhai, `trim`, `replace` and similar functions return a new string, and ignoring that result is an error.
-Only `pop` modifies a string. Functions that rearrange an array or a map in place, such as `sort`, also return it. Those
-that add elements, such as `push`, don't, and using their result is an error.
+- `eval`, `import` and `sleep` are disabled.
+- Top-level variables are read-only inside rules. Use `state` to keep data between messages.
+- Named functions (`fn`) cannot access outer variables. They can read top-level constants as `global::NAME`.
+- String functions such as `trim` and `replace` return a new string, and ignoring the result is an error. Only `pop`
+  modifies a string in place.
+- Functions that rearrange an array or map in place, such as `sort`, also return it. Functions that add elements, such
+  as `push`, return nothing, and using their result is an error.
 
-A duration is a number of milliseconds, or a text such as `\"500ms\"`, `\"5s\"`, `\"2m\"`, `\"1h\"`, `\"3d\"`.
+A duration is a number of milliseconds or a string such as `\"500ms\"`, `\"5s\"`, `\"2m\"`, `\"1h\"` or `\"3d\"`.
 ";
 
 /// Introduction to the section about tables.
 const LOOKUPS: &str = "\
-Files with the extension `.csv` or `.json` in the directory of the rules are tables. They are read again after each
-change. The first line of a CSV file contains the names of the columns, and the first column is the key. A JSON file is
-an object of keys and values, or an array of objects with a member `key`, `id` or `name`.";
+Each `.csv` or `.json` file in the rules directory is a lookup table, and is reloaded when it changes. A CSV file needs
+a header row, and its first column is the key. A JSON file contains either an object that maps keys to values, or an
+array of objects that each have a `key`, `id` or `name` field.";
 
 /// Returns the script reference in Markdown, with the functions registered by the program.
 #[must_use]
@@ -84,8 +85,8 @@ pub(crate) fn functions(host: &Host) -> Vec<ScriptFunction> {
 /// Returns the title, the introduction and the functions of each section.
 fn sections(host: &Host) -> Vec<(&'static str, &'static str, Functions)> {
     let mut all = Vec::from_iter(SECTIONS.iter().map(|one| (one.title, one.text, functions_of_module(&one.module))));
-    all.push(("Tables", LOOKUPS, functions_of_module(&Shared::new(lookup::module(host.tables())))));
-    all.push(("Of the program", "", functions_of_program(host.registrations())));
+    all.push(("Lookup tables", LOOKUPS, functions_of_module(&Shared::new(lookup::module(host.tables())))));
+    all.push(("Application functions", "", functions_of_program(host.registrations())));
     all.retain(|(.., functions)| !functions.is_empty());
     all
 }
@@ -96,7 +97,7 @@ fn put(page: &mut String, text: std::fmt::Arguments<'_>) {
 }
 
 fn put_options(page: &mut String) {
-    page.push_str("\n### Options\n\n| Option | Values | |\n|---|---|---|\n");
+    page.push_str("\n### Options\n\n| Option | Values | Description |\n|---|---|---|\n");
     for (name, values, text) in OPTIONS {
         put(page, format_args!("| `{name}` | {values} | {text} |\n"));
     }
@@ -115,8 +116,9 @@ fn put_section(page: &mut String, title: &str, text: &str, functions: &[(String,
 fn put_limits(page: &mut String, host: &Host) {
     page.push_str(
         "\n## Limits\n\nA call that exceeds a limit fails for that message only. Its outputs and state changes \
-         are discarded, and `on_error` decides what happens to the message. An ingress rule that is at a limit, or \
-         whose state is full, refuses what it would otherwise pass unchecked.\n\n\
+         are discarded, and `on_error` decides what happens to the message. If an `ingress` rule exceeds its time, \
+         size, depth or state limit, the message is rejected even with `on_error: \"pass\"`, so that it cannot \
+         bypass the rule.\n\n\
          | Limit | Reason | `queued` | `ingress` |\n|---|---|---|---|\n",
     );
     let group = host.limits_of(Stage::Queued);
@@ -124,21 +126,23 @@ fn put_limits(page: &mut String, host: &Host) {
     let mut row = |name: &str, reason: &str, of: &dyn Fn(&Limits) -> String| {
         put(page, format_args!("| {name} | `{reason}` | {} | {} |\n", of(group), of(ingress)));
     };
-    row("Processor time (`rules.timeout`, `rules.ingress_timeout`)", "time", &|limits| {
+    row("CPU time (`rules.timeout`, `rules.ingress_timeout`)", "time", &|limits| {
         format!("{} ms", limits.timeout.as_millis())
     });
-    row("Bytes of all variables, and of all payloads and outputs (`rules.memory_limit`)", "size", &|limits| {
+    row("Bytes in variables, and separately in payloads and outputs (`rules.memory_limit`)", "size", &|limits| {
         limits.memory_bytes.to_string()
     });
-    row("Bytes of all texts in one value, by that limit", "size", &|limits| limits.string_bytes().to_string());
-    row("Elements of an array or a blob, by that limit", "size", &|limits| limits.array_len().to_string());
-    row("Entries of a map, by that limit", "size", &|limits| limits.map_len().to_string());
+    row("String bytes in one value (scales with the memory limit)", "size", &|limits| {
+        limits.string_bytes().to_string()
+    });
+    row("Array or blob length (scales with the memory limit)", "size", &|limits| limits.array_len().to_string());
+    row("Map entries (scales with the memory limit)", "size", &|limits| limits.map_len().to_string());
     row("Nested function calls", "depth", &|limits| limits.call_depth.to_string());
     row("Nested expressions", "at load", &|limits| limits.expression_depth.to_string());
-    row("Variables of all nested function calls together", "size", &|limits| limits.variables.to_string());
-    row("Rules through which a message passes", "hops", &|limits| limits.hops.to_string());
-    row("Entries of the state", "state", &|limits| limits.state_keys.to_string());
-    row("Bytes of the state", "state", &|limits| limits.state_bytes.to_string());
+    row("Variables across the call stack", "size", &|limits| limits.variables.to_string());
+    row("Rules that one message can pass through", "hops", &|limits| limits.hops.to_string());
+    row("State entries", "state", &|limits| limits.state_keys.to_string());
+    row("State size in bytes", "state", &|limits| limits.state_bytes.to_string());
 }
 
 fn functions_of_module(module: &Shared<Module>) -> Functions {
@@ -206,7 +210,7 @@ fn documentation(function: &Value, is_settable: bool) -> String {
     let text: Vec<&str> = lines.flat_map(str::lines).map(|line| line.trim_start_matches('/').trim()).collect();
     let mut text = text.join(" ");
     if text.is_empty() {
-        text.push_str(if is_settable { "Can be set." } else { "(no description)" });
+        text.push_str(if is_settable { "Writable." } else { "(no description)" });
     }
     text
 }
@@ -223,7 +227,7 @@ mod tests {
             std::fs::write(path, &made).expect("can be written");
         }
         let there = std::fs::read_to_string(path).expect("is there");
-        assert!(there == made, "docs/reference/rules.md is old: run this test with UPDATE=1");
+        assert!(there == made, "docs/reference/rules.md is out of date: run this test with UPDATE=1");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::{
 };
 
 use primer_core::trie::Trie;
+use primer_diagnostic::Diagnostic;
 use rhai::Position;
 
 use crate::{
@@ -126,7 +127,7 @@ fn duplicates(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
     for (text, one) in compiled {
         let rule = &one.rule;
         if let Some(first) = seen.get(rule.id()) {
-            let message = format!("rule {:?} is there already: {}:{}", rule.id(), first.file(), first.line());
+            let message = format!("rule {:?} is already defined at {}:{}", rule.id(), first.file(), first.line());
             errors.push(LoadError::new(rule.file(), text, one.at, message));
         } else {
             seen.insert(rule.id(), rule);
@@ -164,10 +165,8 @@ fn loops(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
                 is_told[*index] = true;
             }
             let (text, one) = &compiled[start];
-            let message = format!(
-                "messages go round in circles: {}; set may_loop: true on one of these rules if that is meant",
-                names.join(" -> ")
-            );
+            let message = Diagnostic::new(format!("rules form a message loop: {}", names.join(" -> ")))
+                .with_hint("if this is intended, set `may_loop: true` on one of these rules");
             errors.push(LoadError::new(one.rule.file(), text, one.at, message));
         }
     }
@@ -206,7 +205,7 @@ fn overlaps(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
             let meets_later = |one: &String| later.rule.source().filters().iter().any(|other| overlap(one, other));
             if first.rule.file != later.rule.file && first.rule.source().filters().iter().any(meets_later) {
                 let message = format!(
-                    "rules {:?} and {:?} see the same messages: {:?} ({}) comes first",
+                    "ingress rules {:?} and {:?} match the same topics; {:?} ({}) runs first",
                     later.rule.id(),
                     first.rule.id(),
                     first.rule.id(),

@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use primer_diagnostic::{Context, Diagnostic};
 use rhai::{AST, Array, Caches, Dynamic, Engine, EvalAltResult, FnPtr, Map, ParseError, Position, Scope};
 use tokio::time::Instant;
 
@@ -49,10 +50,10 @@ struct Script<'a> {
 /// # Errors
 /// Returns the errors of the file, at most [`ERRORS_PER_FILE_MAX`].
 pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compiled>, Vec<LoadError>> {
-    let error = |at: Position, message: String| LoadError::new(file, text, at, message);
+    let error = |at: Position, message: Diagnostic| LoadError::new(file, text, at, message);
     if text.len() > SCRIPT_BYTES_MAX {
-        let message = format!("the file has {} bytes, and at most {SCRIPT_BYTES_MAX} are read", text.len());
-        return Err(vec![error(Position::NONE, message)]);
+        let message = format!("script must be at most {SCRIPT_BYTES_MAX} bytes, got {}", text.len());
+        return Err(vec![error(Position::NONE, message.into())]);
     }
     let engines = host.engines();
     let engine = &engines.group;
@@ -66,7 +67,7 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
         return Err(mistakes.into_iter().take(ERRORS_PER_FILE_MAX).map(|(at, text)| error(at, text)).collect());
     }
     let (declared, constants) =
-        evaluate(engine, &ast, &unused_results).map_err(|(at, message)| vec![error(at, message)])?;
+        evaluate(engine, &ast, &unused_results).map_err(|(at, message)| vec![error(at, message.into())])?;
     let edges = Edges::of(&ast);
     let script = Script { ast: &ast, file: file.into(), constants };
     let mut compiled = Vec::new();
@@ -104,7 +105,7 @@ fn evaluate(engine: &Engine, ast: &AST, unused_results: &Arc<UnusedResults>) -> 
     match ended {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => return Err((place(&error), Failure::of(&error).message)),
-        Err(_) => return Err((Position::NONE, "a function of the program panicked".into())),
+        Err(_) => return Err((Position::NONE, "native function panicked".into())),
     }
     let declared = std::mem::take(&mut *collector.0.lock());
     Ok((declared, global.constants.take()))
@@ -119,24 +120,21 @@ fn place(error: &EvalAltResult) -> Position {
     }
 }
 
-fn parse_text(error: &ParseError) -> String {
+fn parse_text(error: &ParseError) -> Diagnostic {
     let mut text = error.err_type().to_string();
     if let Some(first) = text.get(..1).map(str::to_ascii_lowercase) {
         text.replace_range(..1, &first);
     }
-    for (word, why) in [
-        ("import", "files cannot import others: what is shared is registered by the program"),
-        ("eval", "texts cannot be run as scripts"),
-    ] {
-        if text.contains(&format!("'{word}'")) {
-            text = format!("{word}: {why}");
+    for keyword in ["import", "eval"] {
+        if text.contains(&format!("'{keyword}'")) {
+            text = format!("`{keyword}` cannot be used in rule scripts");
         }
     }
-    text
+    text.into()
 }
 
 /// Creates a rule from its declaration. Returns the rule and the name of its function.
-fn rule(host: &Host, script: &Script<'_>, declared: Declared) -> Result<(Rule, String), String> {
+fn rule(host: &Host, script: &Script<'_>, declared: Declared) -> Result<(Rule, String), Diagnostic> {
     let Script { ast, file, .. } = script;
     let Declared { id, source, options, silence, function, at } = declared;
     let options = match options {
@@ -145,18 +143,21 @@ fn rule(host: &Host, script: &Script<'_>, declared: Declared) -> Result<(Rule, S
     };
     let options = options.map_err(|error| format!("rule {id:?}: {error}"))?;
     if silence.is_some() && options.stage == Stage::Ingress {
-        return Err(format!("rule {id:?}: silence is noticed behind the routing: leave out stage: \"ingress\""));
+        return Err(Diagnostic::new(format!("silence rule {id:?} cannot run at the ingress stage"))
+            .with_hint("remove the `stage` option"));
     }
     if silence.is_some() && options.every.is_some() {
-        return Err(format!("rule {id:?}: a silence has a timer of its own: leave out `every`"));
+        return Err(
+            Diagnostic::new(format!("silence rule {id:?} cannot have a timer")).with_hint("remove the `every` option")
+        );
     }
     let limits = host.limits_of(options.stage);
     let limits = Limits { timeout: options.timeout.unwrap_or(limits.timeout), ..limits.clone() };
     let name = function.fn_name().to_owned();
-    let function = taken(script, &id, &function).map_err(|error| format!("rule {id:?}: {error}"))?;
+    let function = taken(script, &id, &function).with_context(|| format!("rule {id:?}"))?;
     let catalogue = &host.engines().catalogue;
     if let Some((_, error)) = function.unused_results.errors(|name| catalogue.is_only_for_strings(name)).next() {
-        return Err(format!("rule {id:?}: {error}"));
+        return Err(error.context(format!("rule {id:?}")));
     }
     let engine = Arc::clone(host.engines().of(options.stage));
     let rule = Rule {
@@ -174,7 +175,7 @@ fn rule(host: &Host, script: &Script<'_>, declared: Declared) -> Result<(Rule, S
 }
 
 /// Extracts the function of the rule `id` from the script.
-fn taken(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<Function, String> {
+fn taken(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<Function, Diagnostic> {
     let Script { ast, file, constants } = script;
     let captured = pointer.curry();
     let wanted = captured.len() + 1;
@@ -183,12 +184,11 @@ fn taken(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<Function, Str
     let found = ast.iter_functions().find(|f| f.name == pointer.fn_name() && f.params.len() == wanted);
     let Some(found) = found else {
         return Err(match counts.first() {
-            None => format!("the function {:?} is not one of this file", pointer.fn_name()),
+            None => format!("function {:?} is not defined in this script", pointer.fn_name()).into(),
             Some(count) => {
                 let has = count.saturating_sub(captured.len());
-                format!(
-                    "the rule's function has one parameter, the message, and this one has {has}: write |msg| {{ ... }}"
-                )
+                Diagnostic::new(format!("rule function must take exactly one parameter, got {has}"))
+                    .with_hint("write the function as `|msg| { ... }`")
             }
         });
     };
@@ -211,7 +211,7 @@ fn taken(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<Function, Str
 /// shared, which is safe because rules see them as constants.
 fn sealed(value: &Dynamic, depth: usize) -> Result<Dynamic, String> {
     if depth > SEAL_DEPTH_MAX {
-        return Err(format!("a variable of the file has more than {SEAL_DEPTH_MAX} values in each other"));
+        return Err(format!("captured variable is nested more than {SEAL_DEPTH_MAX} levels deep"));
     }
     let flat = value.clone().flatten();
     let sealed = if let Some(pointer) = flat.read_lock::<FnPtr>() {

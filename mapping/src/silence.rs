@@ -66,7 +66,7 @@ pub(crate) fn call(
         state.rollback();
         state.revert(&std::mem::take(&mut called.changes));
         called.outputs.clear();
-        let text = format!("silence of {topic:?} would not be noticed: {why}");
+        let text = format!("failed to track topic {topic:?} for silence: {why}");
         called.result = Err(Failure::new(FailureReason::State, Position::NONE, text));
         return called;
     }
@@ -77,7 +77,7 @@ pub(crate) fn call(
 /// Stores the last message of a topic. The silence of the topic is measured from this time.
 fn listen(state: &mut RuleState, key: &str, message: &Msg, running_ms: u64) -> Result<(), String> {
     if key.len() > TABLE_KEY_BYTES_MAX {
-        return Err(format!("the topic has more than {} bytes", TABLE_KEY_BYTES_MAX - HEARD.len()));
+        return Err(format!("topic is longer than {} bytes", TABLE_KEY_BYTES_MAX - HEARD.len()));
     }
     let Content { payload, qos, retain, properties, origin, .. } = message.content();
     let payload: &ByteSlice = payload[..].into();

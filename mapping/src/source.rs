@@ -37,7 +37,7 @@ impl Source {
     pub(crate) fn read(value: &Dynamic) -> Result<Self, String> {
         let parse = |one: &Dynamic| match one.as_immutable_string_ref() {
             Ok(text) => Self::parse(&text),
-            Err(_) => Err(format!("a source is a text or an array of texts, and not {}", shown(one))),
+            Err(_) => Err(format!("source must be a string or an array of strings, got {}", shown(one))),
         };
         let Ok(all) = value.as_array_ref() else { return parse(value) };
         let mut filters = Vec::new();
@@ -47,19 +47,20 @@ impl Source {
                 queue if all.len() == 1 => return Ok(queue),
                 queue => {
                     return Err(format!(
-                        "several sources have to be topic filters, and {queue} is none: give it a rule of its own that \
-                         publishes its messages. Presence is on $device/+/presence, and alarms on $SYS/brokers/+/alarms/#"
+                        "multiple sources must all be topic filters, got {queue} (hint: read it with a separate \
+                         rule that republishes its messages; presence is available on $device/+/presence and alarms \
+                         on $SYS/brokers/+/alarms/#)"
                     ));
                 }
             }
         }
-        if filters.is_empty() { Err("the array of sources is empty".to_owned()) } else { Ok(Self::Topics(filters)) }
+        if filters.is_empty() { Err("source list is empty".to_owned()) } else { Ok(Self::Topics(filters)) }
     }
 
     fn parse(text: &str) -> Result<Self, String> {
         let queue = |queue: &str| match name::check(queue) {
             Ok(()) => Ok(Self::Queue(queue.to_owned())),
-            Err(error) => Err(format!("the queue {queue:?}: {error}")),
+            Err(error) => Err(format!("invalid queue name {queue:?}: {error}")),
         };
         if let Some(name) = text.strip_prefix(QUEUE).or_else(|| text.strip_prefix("queue ")) {
             return queue(name.trim());
@@ -71,11 +72,11 @@ impl Source {
             let log = log.trim();
             return name::check(log)
                 .map(|()| Self::Queue(format!("{LOG}{log}")))
-                .map_err(|error| format!("the log {log:?}: {error}"));
+                .map_err(|error| format!("invalid log name {log:?}: {error}"));
         }
-        topic::check_filter(text).map_err(|error| format!("the source {text:?} {error}"))?;
+        topic::check_filter(text).map_err(|error| format!("invalid topic filter {text:?}: {error}"))?;
         if let Some(own) = [SHARE, CONTROL, DELAYED].iter().find(|own| text.starts_with(**own)) {
-            return Err(format!("the source {text:?}: rules cannot stand on {own}..."));
+            return Err(format!("invalid source {text:?}: rules cannot subscribe to topics under {own}"));
         }
         Ok(Self::Topics(vec![text.to_owned()]))
     }

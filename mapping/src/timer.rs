@@ -21,9 +21,9 @@ const PERIOD_MIN: Duration = Duration::from_millis(100);
 
 /// Reads the option `every`.
 pub(crate) fn period(value: &Dynamic) -> Result<Duration, String> {
-    let period = duration::of(value).map_err(|error| format!("every: {error}"))?;
+    let period = duration::of(value).map_err(|error| format!("`every`: {error}"))?;
     if period < PERIOD_MIN {
-        return Err(format!("every is at least {} ms, and not {}", PERIOD_MIN.as_millis(), shown(value)));
+        return Err(format!("`every` must be at least {} ms, got {}", PERIOD_MIN.as_millis(), shown(value)));
     }
     Ok(period)
 }

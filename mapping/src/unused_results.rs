@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, ptr};
 
+use primer_diagnostic::Diagnostic;
 use rhai::{AST, ASTFlags, ASTNode, Expr, FnCallExpr, Position, Stmt};
 
 use crate::destinations;
@@ -51,14 +52,14 @@ impl UnusedResults {
     pub(crate) fn errors(
         &self,
         is_only_for_strings: impl Fn(&str) -> bool,
-    ) -> impl Iterator<Item = (Position, String)> {
+    ) -> impl Iterator<Item = (Position, Diagnostic)> {
         let certain = self.0.iter().filter(move |(_, name)| is_only_for_strings(name));
-        certain.map(|(position, name)| (*position, error_text(name)))
+        certain.map(|(position, name)| (*position, Diagnostic::new(error_text(name)).with_hint(hint_text(name))))
     }
 
     /// Returns the error for the call at a position, if its result is unused.
     pub(crate) fn error_at(&self, position: Position) -> Option<String> {
-        self.0.get(&position).map(|name| error_text(name))
+        self.0.get(&position).map(|name| format!("{} (hint: {})", error_text(name), hint_text(name)))
     }
 
     fn add_block(&mut self, statements: &[Stmt], is_value_used: bool) {
@@ -79,7 +80,7 @@ impl UnusedResults {
 }
 
 /// Returns an error for each use of the result of a function in [`RETURN_NO_ARRAY`], as in `a = a.push(1)`.
-pub(crate) fn missing_results(ast: &AST) -> Vec<(Position, String)> {
+pub(crate) fn missing_results(ast: &AST) -> Vec<(Position, Diagnostic)> {
     let mut errors = Vec::new();
     ast.walk(&mut |path| {
         if let Some(ASTNode::Expr(Expr::MethodCall(call, position))) = path.last()
@@ -87,8 +88,9 @@ pub(crate) fn missing_results(ast: &AST) -> Vec<(Position, String)> {
             && ast.iter_functions().all(|function| function.name != name)
             && is_operand(path)
         {
-            let advice = if name == "retain" { "use `filter`" } else { "call it in a statement of its own" };
-            errors.push((*position, format!("`{name}` modifies an array in place and does not return it: {advice}")));
+            let advice = if name == "retain" { "use `filter` instead" } else { "call it as a separate statement" };
+            let error = Diagnostic::new(format!("`{name}` modifies an array in place and does not return it"));
+            errors.push((*position, error.with_hint(advice)));
         }
         true
     });
@@ -110,7 +112,11 @@ fn is_operand(path: &[ASTNode<'_>]) -> bool {
 }
 
 fn error_text(name: &str) -> String {
-    format!("unused result of `{name}`, which returns a new string: assign it, as in `s = s.{name}(...)`")
+    format!("unused result of `{name}`, which returns a new string")
+}
+
+fn hint_text(name: &str) -> String {
+    format!("assign the result, as in `s = s.{name}(...)`")
 }
 
 /// Returns the call that yields the value of a statement, such as `trim` in `msg.text.trim();`.

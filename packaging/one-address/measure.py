@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Measures what devices notice when their box fails or is serviced, behind HAProxy and behind keepalived.
+"""Measures the outage that devices see when their node fails or is taken down, behind HAProxy and keepalived.
 
 Usage, as root: unshare --net --mount python3 measure.py PATH-TO-PRIMER EVENT
 
-Two boxes from `primer init` run in network namespaces, with ext4 and the recipes beside this file. Behind each recipe,
-a sensor publishes five messages a second at QoS 1, and a display only listens. Both are paho with its defaults and a
-persistent session. Prints a row of the table in docs/guides/clusters.md. Fails if a device is not served again, or if
+Runs two nodes from `primer init` in network namespaces on ext4, using the configurations in this directory. For each,
+a sensor publishes five messages a second at QoS 1, and a display only listens. Both use paho's defaults and a
+persistent session. Prints a row of the table in docs/guides/clusters.md. Fails if a device does not recover, or if
 an acknowledged message is lost. Needs iproute2, e2fsprogs, curl, keepalived, haproxy and paho-mqtt 2.
 """
 
@@ -35,7 +35,7 @@ def wait_until(what, is_done, seconds=60):
     end = time.monotonic() + seconds
     while not is_done():
         if time.monotonic() > end:
-            sys.exit(f"waited in vain until {what}")
+            sys.exit(f"timed out waiting until {what}")
         time.sleep(0.2)
 
 
@@ -171,7 +171,7 @@ def measure(cleanup, program, event):
     for line in ["link add lan up address 02:00:00:00:00:01 type bridge", "address add 10.0.0.1/24 dev lan", "link set lo up"]:
         run("ip", *line.split())
     first = Box(cleanup, work, program, 5)
-    first.primer("user", "create", "plant", "--rights", "device", input=PASSWORD)
+    first.primer("user", "create", "plant", "--permissions", "device", input=PASSWORD)
     second = Box(cleanup, work, program, 6, "--join", json.loads(first.primer("cluster", "invite", "--json"))["join"])
     # All devices begin at the first box.
     second.primer("cluster", "drain")

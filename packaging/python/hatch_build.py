@@ -1,4 +1,4 @@
-"""Adds the existing program $PRIMER_WHEEL_PROGRAM to the wheel, and tags the wheel with that program's platform."""
+"""Bundles the prebuilt binary $PRIMER_WHEEL_PROGRAM into the wheel, and tags the wheel with its platform."""
 
 import os
 import re
@@ -22,7 +22,7 @@ class ProgramHook(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         program = Path(os.environ.get("PRIMER_WHEEL_PROGRAM", ""))
         if not (program.is_absolute() and program.is_file() and os.access(program, os.X_OK)):
-            raise ValueError("set PRIMER_WHEEL_PROGRAM to the absolute path of an executable `primer`")
+            raise ValueError("PRIMER_WHEEL_PROGRAM must be the absolute path of a `primer` executable")
         build_data["pure_python"] = False
         build_data["tag"] = f"py3-none-{read_platform(program)}"
         build_data["shared_scripts"] = {str(program): "primer"}
@@ -37,11 +37,11 @@ def read_platform(program: Path) -> str:
         try:
             elf = ELFFile(file)
         except ELFError as error:
-            raise ValueError(f"{program} is not a program for Linux") from error
+            raise ValueError(f"{program} is not a Linux ELF executable") from error
         architecture = ARCHITECTURES.get((elf["e_machine"], elf.elfclass))
         is_soft_float = architecture == "armv7l" and not elf["e_flags"] & E_FLAGS.EF_ARM_ABI_FLOAT_HARD
         if architecture is None or is_soft_float or not elf.little_endian:
-            raise ValueError(f"{program} is not for amd64, arm64 or hard-float armv7")
+            raise ValueError(f"{program} must be built for amd64, arm64 or hard-float armv7")
         libraries = {tag.needed for table in elf.iter_segments("PT_DYNAMIC") for tag in table.iter_tags("DT_NEEDED")}
         versions = {
             version.name

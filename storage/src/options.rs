@@ -6,40 +6,43 @@ use crate::limits::{
     BESIDE_BYTES, BUDGET_BYTES_MIN, DOUBLINGS_MAX, DOUBLINGS_MIN, DOUBLINGS_USUAL, SEGMENTS_PER_BUDGET, segment_bytes,
 };
 
-/// Point at which a submitted draft counts as durable.
+/// When a write is considered durable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sync {
-    /// Immediately. The draft is written with the next commit, and synced within [`Options::sync_interval`].
+    /// Immediately. The write is included in the next commit and synced within [`Options::sync_interval`].
     Background,
-    /// After the group commit with the draft is on disk.
+    /// After the group commit that contains the write has been synced to disk.
     #[default]
     Batch,
-    /// Like [`Sync::Batch`], but with one commit per message. A draft with changes stays in one commit.
+    /// Like [`Sync::Batch`], but with one commit per message. A write that includes state changes is never split.
     Each,
 }
 
-/// Options of a store.
+/// Options for the durable store.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Point at which a message may be acknowledged.
+    /// When a message may be acknowledged.
     pub sync: Sync,
-    /// Maximum length of all files together, in bytes.
+    /// Maximum total size of the store's files, in bytes.
     pub budget_bytes: u64,
-    /// Length in bytes at which the store begins another file, unless a small budget needs shorter files. A start reads
-    /// one or two files.
+    /// File size in bytes at which the store starts a new file. A small disk limit may force smaller files. One or two
+    /// files are read at startup.
     pub rotation_bytes: u64,
-    /// Longest time from the write of an unawaited draft to the sync, and so the longest loss in a power cut.
+    /// Maximum delay before syncing a write that no caller is waiting for. This bounds data loss in a power failure.
     pub sync_interval: Duration,
-    /// Longest wait for [prompt](crate::LatencyProbe) destinations, whose release of a message replaces the write. The
-    /// default is about as long as the sync of a flash card. Zero disables the wait.
+    /// How long to delay writing a message whose destinations are [prompt](crate::LatencyProbe). If they release it in
+    /// time, the write is skipped. The default is roughly the duration of a sync on a flash card. Zero disables the
+    /// delay.
     pub delivery_wait: Duration,
-    /// Time that a sync waits for more messages while fewer than ten are pending, unless a publisher is
-    /// [impatient](crate::Patience::Impatient). Makes syncs fewer, and acknowledgements later. Zero disables the wait.
+    /// How long a sync waits for more messages when fewer than ten are pending, unless a publisher is
+    /// [impatient](crate::Patience::Impatient). This trades acknowledgment latency for fewer syncs. Zero disables the
+    /// delay.
     pub gather: Duration,
-    /// Bytes that the store should write per day at most; 0 for no budget. While the store writes faster, a sync waits
+    /// Target for the maximum bytes written per day, or 0 for no target. While writes exceed this rate, each sync waits
     /// 150 ms for more messages if all publishers are [patient](crate::Patience::Patient). See [`Wear`](crate::Wear).
     pub daily_write_budget_bytes: u64,
-    /// True if old messages may be evicted when the budget is used up. Otherwise new messages are refused.
+    /// Whether old messages may be evicted when the disk limit is reached. If `false`, new messages are refused
+    /// instead.
     pub evicts: bool,
 }
 

@@ -203,7 +203,7 @@ fn a_fault_while_opening_costs_nothing() {
                     }
                     Err(error) => assert!(
                         !matches!(error, OpenError::UnknownFormat { .. })
-                            && error.to_string().contains("data directory"),
+                            && ["data directory", "store file"].iter().any(|place| error.to_string().contains(place)),
                         "{says}: {error}"
                     ),
                 }

@@ -38,26 +38,31 @@ play({
     await tab.shows(/nvr ✕ [\d.]+\/s dropped: slow_consumer/, 'tr.fault');
     await portray('activity', 900);
   },
+  async 'a branch shows the rate of its own flow, not that of the shared queue'() {
+    // The plant sends about 5 messages a second over this bridge, of which the door sends 0.4.
+    await tab.shows(/bridge\/cloud 0\.\d+\/s bridge cloud/, '.lanes tbody:has-text("door/hall")');
+    await tab.shows(/ alarms [\d.]+\/s total/, '.lanes');
+  },
   async 'a client of another node is explained, traced and disconnected'() {
     await tab.go('clients?name=nvr');
-    await tab.shows(/at gate-1.*Subscriptions Filter QoS cam\/#/);
+    await tab.shows(/on gate-1.*Subscriptions Topic QoS cam\/#/);
     await tab.go('overview');
     await tab.press('Disconnect nvr');
-    await tab.press('client →', 'link');
-    await tab.shows(/is not connected/);
+    await tab.press('View client', 'link');
+    await tab.shows(/not connected/);
     await tab.go('clients?name=sensor-1');
-    await tab.press('Trace 10 min');
+    await tab.press('Start trace (10 min)');
     await tab.shows(/from PUBLISH #\d+ hall\/north/);
-    await tab.press('End the trace');
+    await tab.press('Stop trace');
   },
   async 'the pages are narrowed to one node'() {
     await tab.go('clients');
     await tab.page.getByLabel('Node', { exact: true }).selectOption('gate-2');
-    await tab.shows(/^Only gate-2.* 7 clients connected(?!.*plc-1).*lobby/, 'main');
+    await tab.shows(/^Showing gate-2 only.* 7 clients connected(?!.*plc-1).*lobby/, 'main');
     await tab.press('Activity', 'link');
-    await tab.shows(/^Only gate-2(?!.*cam\/).*hall\/\+\/climate/, 'main');
+    await tab.shows(/^Showing gate-2 only(?!.*cam\/).*hall\/\+\/climate/, 'main');
     await tab.press('Topics', 'link');
-    await tab.shows(/^Only gate-2(?!.*cam\/).* hall\/ 2 topics/, 'main');
+    await tab.shows(/^Showing gate-2 only(?!.*cam\/).* hall\/ 2 topics/, 'main');
     await tab.press('Show all nodes', 'link');
     await tab.shows(/cam\//, 'main');
   },
@@ -77,15 +82,15 @@ play({
     await tab.press('cam/');
     await tab.shows(/^(?!.*frame)/, '.tree');
     await tab.press('north/climate', 'link');
-    await tab.shows(/[1-9]\d* from the log climate/);
+    await tab.shows(/[1-9]\d* records from log climate/);
     await tab.page.getByRole('row', { name: 'air.humidity' }).getByRole('button').click();
     await tab.shows(/celsius.*air.humidity/, '.chart');
     assert.match(tab.page.url(), /field=celsius%7Cair.humidity/);
     await portray('topics', 740);
-    await tab.press('Pin the chart');
+    await tab.press('Pin chart');
     await tab.go('topics');
     await tab.page.reload();
-    await tab.shows(/north\/climate.*celsius.*air.humidity.*[1-9]\d* from the log/, '.pins');
+    await tab.shows(/north\/climate.*celsius.*air.humidity.*[1-9]\d* records from log/, '.pins');
     await tab.audit('pinned');
     await tab.press('Unpin');
     await tab.shows(/^$/, '.pins');
@@ -95,18 +100,18 @@ play({
     await tab.shows(/gate-2 connected hall.* 7 clients/, '.nodes');
     await portray('cluster', 800);
     await second.kill();
-    await tab.shows(/No answer from gate-2.*1 node does not answer/);
+    await tab.shows(/No response from gate-2.*1 node is unreachable/);
     await tab.go('overview');
-    await tab.shows(/gate-2 does not answer at gate-1, office/, '.findings');
+    await tab.shows(/"gate-2" is unreachable on gate-1, office/, '.findings');
     await tab.go('clients?node=gate-2');
-    await tab.shows(/No answer from gate-2. Show all nodes/);
+    await tab.shows(/No response from gate-2. Show all nodes/);
   },
   async 'a lost node is forgotten'() {
     await tab.go('overview');
-    await tab.shows(/^(?!.*(Forget|Purge|Ban)).*gate-2 does not answer/, '.findings');
-    await tab.page.locator('.findings li', { hasText: 'gate-2 does not answer' }).getByText('More…').click();
-    await tab.press('Forget the node');
-    assert.match(tab.question, /^Forget gate-2 for good/);
+    await tab.shows(/^(?!.*(Remove node|Purge|Ban)).*"gate-2" is unreachable/, '.findings');
+    await tab.page.locator('.findings li', { hasText: '"gate-2" is unreachable' }).getByText('More…').click();
+    await tab.press('Remove node');
+    assert.match(tab.question, /^Permanently remove gate-2/);
     await tab.go('cluster');
     await tab.shows(/All 2 nodes/);
   },

@@ -19,14 +19,14 @@ play({
     broker = await new Broker('-c primer.toml', { 'primer.toml': '[devices]\ntwin = true' }).start();
     tab = await Tab.open(broker.link, PHONE);
     await tab.page.context().grantPermissions(['clipboard-read']);
-    await tab.shows(/All is well/);
+    await tab.shows(/No active alarms/);
     await tab.page.keyboard.type('gd');
-    await tab.submit({ 'Client identifiers': 'pump', Groups: 'pumps, hall' });
-    await tab.shows(/Secret of pump/);
+    await tab.submit({ 'Client IDs': 'pump', Groups: 'pumps, hall' });
+    await tab.shows(/Secret for pump/);
     await tab.audit('secret');
     const old = await copied();
     await tab.press('pump', 'link');
-    await tab.press('New secret');
+    await tab.press('Regenerate secret');
     const password = await copied();
     await assert.rejects(broker.client('pump', { username: 'pump', password: old }));
     await broker.client('pump', { username: 'pump', password });
@@ -37,7 +37,7 @@ play({
     const desired = tab.page.getByLabel('Desired');
     await desired.fill('{"speed": 3, "old": true}');
     await tab.press('Save');
-    await tab.shows(/not yet reported: (old, speed|speed, old)/);
+    await tab.shows(/Out of sync: (old, speed|speed, old)/);
     await desired.fill('{"speed": 4}');
     await broker.run('device twin pump --desired {"other":1}');
     await tab.press('Save');
@@ -51,29 +51,29 @@ play({
     await viewer.go('devices?name=pump');
     await viewer.shows(/^pump(?!.*speed).*floor 2/, 'main');
     assert.equal(await viewer.page.locator('main button').count(), 0);
-    await tab.press('Lift the ban');
+    await tab.press('Unban');
     await tab.shows(/Reason/);
-    await tab.press('Remove');
+    await tab.press('Delete device');
     await tab.shows(/Registered 0/);
-    assert.match(tab.question, /^Remove pump/);
+    assert.match(tab.question, /^Delete pump/);
   },
   async 'a claim brings a device, which is approved'() {
     await tab.page.getByLabel('Approval').selectOption('manual');
-    await tab.submit({ 'Allowed names': 'valve-*' });
+    await tab.submit({ 'Name pattern': 'valve-*' });
     const claim = JSON.parse(await copied());
     assert.equal((await troubles.provision(broker, claim, 'valve-1')).status, 'FAILURE');
     await tab.press('Pending');
     await tab.press('Approve');
-    await tab.shows(/No device matches/);
+    await tab.shows(/No matching devices/);
     assert.equal((await troubles.provision(broker, claim, 'valve-1')).status, 'SUCCESS');
     await tab.press('Delete');
-    await tab.shows(/None\. With a claim/);
+    await tab.shows(/No claims yet/);
   },
   async 'a long list is searched and paged'() {
     const ids = Array.from({ length: 25 }, (_, at) => `meter-${10 + at}`);
     await tab.request('POST', 'devices', { ids, groups: ['meters'] });
     await tab.press('All');
-    await tab.submit({ 'In group': 'meters' });
+    await tab.submit({ Group: 'meters' });
     await tab.press('Next page →', 'link');
     await tab.shows(/^meter-30 (?!.*valve)/, 'tbody');
     await tab.submit({ 'Name contains': '-12' });

@@ -27,7 +27,7 @@ async function tour(state, afterEach = () => {}) {
   for (const place of PAGES) {
     const name = place.replace(/s\?name.*|\?.*/, '');
     await tab.go(state === 'empty' ? place.replace(/\?view.*/, '') : place);
-    await tab.shows(/^Primer(?!.*(Loading|Counting|trying again))/);
+    await tab.shows(/^Primer(?!.*(Loading|Reconnecting))/);
     await shoot(`${state}/${name}`);
     await afterEach(name);
   }
@@ -36,7 +36,7 @@ async function tour(state, afterEach = () => {}) {
 async function setOffline(isOffline) {
   await tab.page.context().setOffline(isOffline);
   await tab.page.evaluate(() => document.dispatchEvent(new Event('visibilitychange')));
-  await tab.shows(isOffline ? /No connection: as of/ : /^$/, 'header [role=alert]');
+  await tab.shows(isOffline ? /Connection lost/ : /^$/, 'header [role=alert]');
 }
 
 play({

@@ -42,7 +42,7 @@ class Broker {
     this.process = spawn(PROGRAM, args, { cwd: this.dir, env: {} });
     this.process.stderr.on('data', (text) => (log += text));
     [this.link, this.address] = await until(() => log, () => log.match(/http:\/\/(\S+)\/login\S+/));
-    this.port = log.match(/5\.0 on 127.0.0.1:(\d+)/)[1];
+    this.port = log.match(/listening for MQTT connections \S+ address=127.0.0.1:(\d+)/)[1];
     return this;
   }
 

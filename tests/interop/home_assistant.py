@@ -64,7 +64,7 @@ def start_site(stack, plain_port, tls_port):
     config = config.replace('":1883"', f'"127.0.0.1:{plain_port}"').replace('":8883"', f'"127.0.0.1:{tls_port}"')
     Path("primer.toml").write_text(config.replace(".ssl.", ".wss.") if TRANSPORT == "websockets" else config)
     spawn(stack, [PRIMER, "serve", "--no-http"])
-    create = [PRIMER, "user", "create", "home", "--rights", "app", "-p", str(plain_port)]
+    create = [PRIMER, "user", "create", "home", "--permissions", "app", "-p", str(plain_port)]
     for _ in range(100):
         if subprocess.run(create, input=PASSWORD, text=True, capture_output=True).returncode == 0:
             return

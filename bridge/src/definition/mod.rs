@@ -11,6 +11,7 @@ use std::{
 
 use documented::DocumentedFields;
 use primer_core::topic;
+use primer_diagnostic::{Diagnostic, Hint};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -24,114 +25,118 @@ pub(crate) const HIDDEN: &str = "***";
 #[serde(default, deny_unknown_fields)]
 pub struct BridgeDefinition {
     /// URLs of the remote: `mqtt`, `mqtts`, `ws`, `wss`, `http`, `https`, `postgres`, `kafka` or `kafkas`. The first is
-    /// wanted, the others stand in.
+    /// the primary, and the others are fallbacks.
     pub address: Addresses,
-    /// False for a bridge that neither connects nor collects messages. Default: true.
+    /// Enable the bridge. A disabled bridge does not connect or queue messages. Default: true.
     pub enabled: bool,
-    /// Name of the only node of a cluster that may run the bridge. Default: any node.
+    /// Run the bridge only on this cluster node. Default: any node.
     pub node: Option<String>,
-    /// Client identifier at the remote. Default: `HOST.NAME`.
+    /// Client ID to use on the remote. Default: `HOST.NAME`.
     pub client_id: Option<String>,
-    /// User name at the remote.
+    /// Username for the remote.
     pub username: Option<String>,
-    /// Password at the remote.
+    /// Password for the remote.
     pub password: Option<String>,
-    /// File with the password, read at each connect.
+    /// File containing the password. It is read on every connection attempt.
     pub password_file: Option<PathBuf>,
-    /// Key of a device of Azure IoT Hub in base64, for signing tokens.
+    /// Base64-encoded Azure IoT Hub device key, used to sign SAS tokens.
     pub sas_key: Option<String>,
-    /// Version of MQTT. Default: 5.0, and 3.1.1 if the remote refuses that.
+    /// MQTT version. Default: 5.0, falling back to 3.1.1.
     pub version: Option<MqttVersion>,
-    /// Keep alive. Default: 60 s.
+    /// Keep alive interval. Default: 60s.
     pub keep_alive: Time,
-    /// Time for which the remote keeps the session of a bridge that receives. Default: for ever.
+    /// How long the remote keeps the bridge's session after a disconnect. Default: forever.
     pub session_expiry: Time,
-    /// File with the certificates of trusted authorities. Default: those of the system.
+    /// File of trusted CA certificates. Default: the system's CA certificates.
     pub cafile: Option<PathBuf>,
-    /// Folder with the certificates of trusted authorities.
+    /// Directory of trusted CA certificates.
     pub capath: Option<PathBuf>,
-    /// True to trust the authorities of the system as well.
+    /// Also trust the system's CA certificates.
     pub tls_use_os_certs: bool,
-    /// File with the certificate chain of the bridge.
+    /// File containing the client certificate chain.
     pub certfile: Option<PathBuf>,
-    /// File with the private key of the bridge.
+    /// File containing the client certificate's private key.
     pub keyfile: Option<PathBuf>,
-    /// Protocol for ALPN.
+    /// ALPN protocol to request.
     pub alpn: Option<String>,
-    /// True to accept a certificate for another name.
+    /// Do not verify the hostname in the remote's certificate.
     pub insecure: bool,
-    /// Lowest version of TLS: `"1.2"` or `"1.3"`.
+    /// Minimum TLS version: `"1.2"` or `"1.3"`.
     pub tls_version: Option<String>,
-    /// Cipher suites of TLS 1.2, separated by colons.
+    /// Colon-separated list of TLS 1.2 cipher suites.
     pub ciphers: Option<String>,
-    /// URL of a proxy: `http` or `socks5h`.
+    /// Proxy URL (`http` or `socks5h`).
     pub proxy: Option<String>,
-    /// Local address of the connection.
+    /// Local IP address to connect from.
     pub bind: Option<IpAddr>,
-    /// Time after which the system gives up a silent TCP connection.
-    pub dead_after: Option<Time>,
-    /// Time without an answer after which the bridge connects anew. Default: 30 s.
+    /// How long the operating system waits before closing an unresponsive TCP connection.
+    pub tcp_user_timeout: Option<Time>,
+    /// How long to wait for a response from the remote before reconnecting. Default: 30s.
     pub ack_timeout: Time,
-    /// First and longest pause between attempts, and the life of a link that resets the pause. Default: 1, 60, 30 s.
+    /// Reconnect backoff: the initial delay, the maximum delay, and how long a connection must last to reset the delay.
+    /// Default: 1s, 60s, 30s.
     pub retry: Vec<Time>,
-    /// True to return to the first address when the address answers again. Default: true.
+    /// Switch back to the first address when it becomes reachable again. Default: true.
     pub prefer_first: bool,
-    /// Conditions for connecting only while messages wait.
+    /// Connect only when there are messages to send, using these thresholds.
     pub lazy: Option<Lazy>,
-    /// Topic for the state of the bridge, a retained `1` or `0`, here and at the remote. `%c` is the client identifier.
+    /// Topic on which to publish the connection state as a retained `1` or `0`, both locally and on the remote. `%c`
+    /// expands to the client ID.
     pub notify: Option<String>,
-    /// False to publish `notify` only at this broker. Default: true.
+    /// Publish the `notify` state on the remote as well as locally. Default: true.
     pub notify_remote: bool,
-    /// True to send the user property `primer-via` always, and false to send it only to a Primer. Default: also to
-    /// other brokers, once a message could come back.
-    pub marks: Option<bool>,
-    /// False to send uncompressed packets to another Primer. Default: true.
+    /// Add the `primer-via` user property to messages, to detect loops. It is always added if the remote is a Primer
+    /// broker. Default: only when a loop is possible.
+    pub loop_detection: Option<bool>,
+    /// Compress traffic to other Primer brokers. Default: true.
     pub compress: bool,
-    /// Maximum number of messages a second and connection.
+    /// Maximum number of messages per second on each connection.
     pub rate: Option<f64>,
-    /// Maximum number of bytes a second and connection.
+    /// Maximum number of bytes per second on each connection.
     pub rate_bytes: Option<Size>,
-    /// Maximum number of unacknowledged messages in each direction. Default: 1,000; before 5.0, 100.
+    /// Maximum number of unacknowledged messages in each direction. Default: 1,000 for MQTT 5.0, otherwise 100.
     pub receive_maximum: Option<u16>,
-    /// Size of the largest packet, or body of a POST, that the bridge sends.
+    /// Maximum size of an outgoing MQTT packet or HTTP request body.
     pub max_packet_size: Option<Size>,
     /// Maximum number of topic aliases in each direction. Default: 32.
     pub topic_alias_maximum: u16,
-    /// Number of connections, which share the messages by topic. Default: 1.
+    /// Number of parallel connections. Messages are distributed by topic. Default: 1.
     pub connections: usize,
-    /// False to send no retain flag. Default: true.
+    /// Forward the retain flag. Default: true.
     pub retain: bool,
-    /// True to add the user property `primer-time`.
-    pub stamp: bool,
-    /// Time for which a QoS 1 publisher waits for the remote's PUBACK in place of a commit. Default: none.
-    pub hold: Time,
-    /// Size of each lane. Default: no limit but the disk's. Without a disk, a quarter of the memory limit at most.
+    /// Add the original publish time to each message as the `primer-time` user property.
+    pub timestamp: bool,
+    /// How long a QoS 1 publish waits for the remote's PUBACK before the message is written to disk instead. Default:
+    /// 0s.
+    pub wait_for_remote: Time,
+    /// Maximum size of each lane. Default: unlimited with a data directory, and otherwise a quarter of the memory
+    /// limit.
     pub max_bytes: Option<Size>,
-    /// Number of messages of each lane.
+    /// Maximum number of messages in each lane.
     pub max_messages: Option<usize>,
-    /// Policy of a full lane.
+    /// What to do when a lane is full: `drop_oldest` or `reject`. Default: `drop_oldest`.
     pub overflow: Overflow,
-    /// Time to live in the outbox, for messages without a message expiry.
+    /// How long to keep messages in the outbox if they have no expiry of their own.
     pub ttl: Option<Time>,
-    /// True to send the messages of an outage after the later ones.
+    /// After an outage, send new messages before the backlog.
     pub live_first: bool,
-    /// Maximum number of messages in one write. Default: 100 for HTTP, 5,000 for PostgreSQL and Kafka.
+    /// Maximum number of messages per batch. Default: 100 for HTTP, 5,000 for PostgreSQL and Kafka.
     pub batch: Option<usize>,
-    /// Form of the body of a POST.
+    /// Format of the HTTP request body: `json`, `lines` or `payload`. Default: `json`.
     pub body: Body,
-    /// Headers of each POST.
+    /// HTTP headers to send with each request.
     pub headers: BTreeMap<String, String>,
-    /// Table in PostgreSQL, as `TABLE` or `SCHEMA.TABLE`. Default: `messages`.
+    /// PostgreSQL table, as `TABLE` or `SCHEMA.TABLE`. Default: `messages`.
     pub table: Option<String>,
-    /// Columns of the table, each as `SOURCE` or `SOURCE::TYPE`. Default: time, topic and payload.
+    /// Table columns, each mapped to `SOURCE` or `SOURCE::TYPE`. Default: time, topic and payload.
     pub columns: BTreeMap<String, String>,
-    /// Columns by which a message replaces a row of the table. Default: each message adds a row.
+    /// Columns that identify an existing row to update. Default: every message inserts a new row.
     pub upsert_key: Vec<String>,
-    /// Mechanism of the login at Kafka. Default: `plain`.
+    /// SASL mechanism for Kafka. Default: `plain`.
     pub sasl: Option<Sasl>,
-    /// Topics to send.
+    /// Topics to send to the remote.
     pub out: Vec<Mapping>,
-    /// Topics to receive.
+    /// Topics to receive from the remote.
     #[serde(rename = "in")]
     pub inward: Vec<Mapping>,
 }
@@ -228,13 +233,22 @@ pub struct DefinitionError {
     pub mapping: Option<usize>,
     /// The rule that the value breaks.
     pub why: String,
+    /// What the user can do about it.
+    pub hint: Option<String>,
 }
 
-pub(crate) fn wrong(key: &'static str, why: impl Into<String>) -> DefinitionError {
-    DefinitionError { key, mapping: None, why: why.into() }
+impl Hint for DefinitionError {
+    fn hint(&self) -> Option<String> {
+        self.hint.clone()
+    }
 }
 
-pub(crate) fn require(holds: bool, key: &'static str, why: impl Into<String>) -> Result<(), DefinitionError> {
+pub(crate) fn wrong(key: &'static str, why: impl Into<Diagnostic>) -> DefinitionError {
+    let Diagnostic { message, hint } = why.into();
+    DefinitionError { key, mapping: None, why: message, hint }
+}
+
+pub(crate) fn require(holds: bool, key: &'static str, why: impl Into<Diagnostic>) -> Result<(), DefinitionError> {
     if holds { Ok(()) } else { Err(wrong(key, why)) }
 }
 
@@ -269,14 +283,14 @@ impl Default for BridgeDefinition {
             ciphers: None,
             proxy: None,
             bind: None,
-            dead_after: None,
+            tcp_user_timeout: None,
             ack_timeout: Time::seconds(30),
             retry: Vec::new(),
             prefer_first: true,
             lazy: None,
             notify: None,
             notify_remote: true,
-            marks: None,
+            loop_detection: None,
             compress: true,
             rate: None,
             rate_bytes: None,
@@ -285,8 +299,8 @@ impl Default for BridgeDefinition {
             topic_alias_maximum: 32,
             connections: 1,
             retain: true,
-            stamp: false,
-            hold: Time::seconds(0),
+            timestamp: false,
+            wait_for_remote: Time::seconds(0),
             max_bytes: None,
             max_messages: None,
             overflow: Overflow::default(),
@@ -318,7 +332,7 @@ impl BridgeDefinition {
     /// Returns the reason if the bridge takes the requests for twins to its remote. A broker with twins of its own
     /// cannot have such a bridge, because two would answer.
     #[must_use]
-    pub fn conflict_with_twins(&self) -> Option<String> {
+    pub fn conflict_with_twins(&self) -> Option<Diagnostic> {
         let takes_requests = |mapping: &&Mapping| {
             // The filter's own names stand for all things and shadows that the filter matches.
             let level =
@@ -331,10 +345,9 @@ impl BridgeDefinition {
             taken.any(|name| !mapping.except.iter().any(|except| topic::matches(except, &name)))
         };
         let filter = &self.out.iter().find(takes_requests).filter(|_| self.enabled)?.topic;
-        Some(format!(
-            "{filter} takes the requests for twins to the remote, and this broker answers them itself: turn \
-             devices.twin off, or add except = [\"$aws/things/+/shadow/#\"]"
-        ))
+        let message = format!("{filter:?} forwards twin requests to the remote, but this broker also handles them");
+        let hint = "add `except = [\"$aws/things/+/shadow/#\"]` to the mapping, or disable `devices.twin`";
+        Some(Diagnostic::new(message).with_hint(hint))
     }
 
     /// Makes relative paths begin at a folder.

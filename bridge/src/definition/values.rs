@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// Value as written.
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "it is a number, or a text such as \"30s\" or \"1M\"")]
+#[serde(untagged, expecting = "must be a number, or a string such as \"30s\" or \"1M\"")]
 enum Written {
     Whole(u64),
     Fraction(f64),
@@ -95,7 +95,7 @@ impl TryFrom<Written> for MqttVersion {
             "5" | "50" => Ok(Self(Version::V5)),
             "311" | "4" => Ok(Self(Version::V311)),
             "31" | "3" => Ok(Self(Version::V31)),
-            _ => Err(format!("`{text}` is no version of MQTT; there are \"5.0\", \"3.1.1\" and \"3.1\"")),
+            _ => Err(format!("MQTT version must be \"5.0\", \"3.1.1\" or \"3.1\", got {text:?}")),
         }
     }
 }
@@ -117,7 +117,7 @@ impl From<MqttVersion> for String {
 pub struct Addresses(pub Vec<String>);
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "it is a URL such as \"mqtts://broker.example\", or a list of URLs")]
+#[serde(untagged, expecting = "must be a URL such as \"mqtts://broker.example\", or a list of URLs")]
 enum OneOrMore {
     One(String),
     More(Vec<String>),

@@ -79,7 +79,7 @@ impl LinkContext<'_> {
         let subject = format!("/{filter}");
         self.show(|state| match problem {
             Some(text) if state.problems.insert(subject.clone(), text.to_owned()).is_none() => {
-                tracing::warn!("Bridge {}: {text}; it is tried again from time to time", self.bridge.name);
+                tracing::warn!(topic = filter, error = text, "subscription failed; retrying periodically");
             }
             Some(_) => {}
             None => drop(state.problems.remove(&subject)),
@@ -106,10 +106,10 @@ impl LinkContext<'_> {
         } else if self.plan.is_escape_out(delivery.topic(), topic) {
             Err(SendBlocker::Never(
                 "reserved_topic",
-                format!("a wildcard must not make a topic begin with $: {topic:?}"),
+                format!("mapped topic {topic:?} must not get a leading `$` from a wildcard"),
             ))
         } else if poison.is_denied(now, delivery) {
-            Err(SendBlocker::Never("hang_up", format!("the remote hangs up on the topic {topic:?}")))
+            Err(SendBlocker::Never("hang_up", format!("remote closes the connection on every publish to {topic:?}")))
         } else {
             self.terms
                 .cloud
@@ -177,7 +177,7 @@ impl LinkContext<'_> {
                 self.bridge.has_sibling.load(Ordering::Relaxed) || self.bridge.broker.has_bridge_clients();
             has_travelled || is_echoed || has_other_ways
         };
-        !self.terms.name.is_foreign() || self.plan.definition.marks.unwrap_or_else(by_default)
+        !self.terms.name.is_foreign() || self.plan.definition.loop_detection.unwrap_or_else(by_default)
     }
 
     /// Returns the properties to send: with a mark if one is needed, and with the time if the bridge stamps.
@@ -188,7 +188,7 @@ impl LinkContext<'_> {
         own: &'p mut Vec<u8>,
     ) -> &'p [u8] {
         let message = delivery.message();
-        let stamps = self.plan.definition.stamp && delivery.header(TIME).is_none();
+        let stamps = self.plan.definition.timestamp && delivery.header(TIME).is_none();
         own.clear();
         if !self.needs_mark(mark) {
             Mark::strip(message.properties(), own);

@@ -3,7 +3,7 @@
 use primer_mqtt::{ReasonCode, Violation};
 use tokio::time::Instant;
 
-use crate::{handshake::in_keys, limits::DRAIN};
+use crate::{bridge::with_inline_hint, handshake::in_keys, limits::DRAIN};
 
 /// Reason for the end of a link.
 #[derive(Debug)]
@@ -37,20 +37,20 @@ impl Closing {
 pub(super) fn lost(error: &std::io::Error) -> Ending {
     use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     match error.kind() {
-        UnexpectedEof => Ending::HungUp("the remote has closed the connection".to_owned()),
-        BrokenPipe | ConnectionReset => Ending::HungUp("the remote has reset the connection".to_owned()),
-        _ => Ending::Other(in_keys(&primer_dial::reason(error))),
+        UnexpectedEof => Ending::HungUp("remote closed the connection".to_owned()),
+        BrokenPipe | ConnectionReset => Ending::HungUp("remote reset the connection".to_owned()),
+        _ => Ending::Other(with_inline_hint(&in_keys(primer_dial::reason(error)))),
     }
 }
 
 pub(super) fn violated(violation: &Violation) -> Ending {
-    Ending::Other(format!("the remote has sent a packet that this broker cannot take: {violation}"))
+    Ending::Other(format!("remote sent an invalid packet: {violation}"))
 }
 
 /// Returns the ending for a DISCONNECT of the remote.
 pub(super) fn told(reason: ReasonCode, said: Option<&str>) -> Ending {
     let why = format!(
-        "the remote has disconnected: {reason}{}",
+        "remote disconnected: {reason}{}",
         said.map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default()
     );
     match reason {

@@ -279,9 +279,10 @@ impl<'l> Link<'l> {
             Ending::Closed => None,
             Ending::HungUp(why) if is_blamed || has_progress => Some((why, LinkFailure::Interrupted)),
             Ending::Stalled(why) => Some((why, LinkFailure::Interrupted)),
-            Ending::TakenOver => {
-                Some(("another client has connected with the same client_id".to_owned(), LinkFailure::TakenOver))
-            }
+            Ending::TakenOver => Some((
+                "session taken over by another client with the same client ID".to_owned(),
+                LinkFailure::TakenOver,
+            )),
             Ending::TimedOut(why) if has_progress => Some((why, LinkFailure::Interrupted)),
             Ending::TimedOut(why) => {
                 self.memory.timeouts += u32::from(self.finished == 0);
@@ -374,16 +375,16 @@ impl<'l> Link<'l> {
         let patience =
             self.context.plan.definition.ack_timeout.0 * (1 << self.memory.timeouts.saturating_sub(1).min(3));
         let silent =
-            |what| Err(Ending::TimedOut(format!("the remote has not {what} in {} (ack_timeout)", time_text(patience))));
+            |what| Err(Ending::TimedOut(format!("no {what} received within {} (`ack_timeout`)", time_text(patience))));
         if !self.memory.window.flights().is_empty() && self.is_time(now, self.times.waiting + patience) {
-            return silent("acknowledged a packet");
+            return silent("acknowledgement");
         }
         let keep_alive = self.context.terms.keep_alive;
         let ping = self.ping;
         let is_alive = !keep_alive.is_zero() && !self.has_said_goodbye;
         match ping {
             Some((_, since)) if self.is_time(now, since.max(self.times.heard) + patience) => {
-                return silent("answered PINGREQ");
+                return silent("PINGRESP");
             }
             None if !keep_alive.is_zero() && self.is_time(now, self.times.heard.min(self.times.wrote) + keep_alive) => {
                 self.send_ping(now);
@@ -578,7 +579,7 @@ impl Link<'_> {
         if len == 0 || len > max {
             return Err(SendBlocker::Never(
                 "too_large",
-                format!("the packet has {len} bytes, and the remote takes {max}"),
+                format!("packet of {len} bytes exceeds the limit of {max} bytes"),
             ));
         }
         let identified = (qos != QoS::AtMostOnce)
@@ -696,7 +697,7 @@ impl Link<'_> {
         }
         let said = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
         let topic = self.context.plan.map_out(attempt.topic()).0;
-        let summary = format!("the remote rejected a message to {topic:?}: {}{said}", ack.reason);
+        let summary = format!("remote rejected a message to {topic:?}: {}{said}", ack.reason);
         let kind = match ack.reason {
             ReasonCode::QUOTA_EXCEEDED | ReasonCode::PACKET_IDENTIFIER_IN_USE => {
                 return self.postpone(now, attempt, ack.reason, &summary);
@@ -716,7 +717,7 @@ impl Link<'_> {
         self.context.bridge.count_refusal(reason.name());
         self.context.bridge.counters.lock().again += 1;
         self.context.show(|state| {
-            drop(state.problems.insert(REFUSING.to_owned(), format!("{summary}; the bridge tries again")));
+            drop(state.problems.insert(REFUSING.to_owned(), format!("{summary}; retrying")));
         });
         self.lanes.postpone(now, self.triage.withdraw(attempt));
     }
@@ -759,7 +760,9 @@ impl Link<'_> {
         let rejection = Rejection {
             kind: RejectionKind::HangUp,
             reason: "hang_up".to_owned(),
-            summary: format!("the remote closes the connection on a message to {topic:?}: check its policy and limits"),
+            summary: format!(
+                "remote closes the connection on a message to {topic:?} (hint: check its policy and limits)"
+            ),
             detail: String::new(),
         };
         let now = Instant::now();
@@ -873,7 +876,7 @@ impl Link<'_> {
                     publishes.extend(self.handle_publish(now, incoming, token));
                 }
             }
-            _ => return Err(violated(&Violation::protocol("MQTT5 4.13.1", "a second CONNACK, or AUTH"))),
+            _ => return Err(violated(&Violation::protocol("MQTT5 4.13.1", "unexpected CONNACK or AUTH packet"))),
         }
         Ok(())
     }
@@ -972,7 +975,7 @@ impl Link<'_> {
         self.receiver.session.abandon(token);
         if self.receiver.stall.is_none() {
             self.memory.stall = STALL_PAUSE.after(self.memory.stall);
-            let why = format!("this broker has refused a message of the remote, which sends it again: {why}");
+            let why = format!("rejected an incoming message, which the remote will resend: {why}");
             self.context.show(|state| drop(state.problems.insert("stalled".to_owned(), why.clone())));
             self.receiver.stall = Some((why, now + self.memory.stall));
         }

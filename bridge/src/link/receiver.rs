@@ -67,8 +67,9 @@ impl Receiver {
         out: &mut Vec<u8>,
     ) -> Result<Option<PublishToken>, Violation> {
         self.skipping = *len;
-        let why = format!("a message to {topic:?} with {len} bytes was dropped: raise mqtt.max_packet_size");
-        tracing::warn!("Bridge {}: {why}", context.bridge.name);
+        let hint = "increase `mqtt.max_packet_size`";
+        tracing::warn!(topic, size_bytes = len, hint, "dropped oversized message from remote");
+        let why = format!("dropped an oversized incoming message of {len} bytes to {topic:?} (hint: {hint})");
         context.show(|state| drop(state.problems.insert("oversized".to_owned(), why)));
         *context.bridge.counters.lock().refused_here.entry("too_large".to_owned()).or_default() += 1;
         let Decoded::Packet { packet, .. } = codec::decode(stand_in, rules)? else { return Ok(None) };

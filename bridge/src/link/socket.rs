@@ -82,9 +82,7 @@ impl LinkSocket {
                 if store.wake_when(commit, cx.waker()) {
                     return Poll::Pending;
                 } else if store.outcome(commit) != Some(true) {
-                    return Poll::Ready(Err(io::Error::other(
-                        "the disk has not taken the state of an exchange at QoS 2",
-                    )));
+                    return Poll::Ready(Err(io::Error::other("failed to write QoS 2 state to disk")));
                 }
                 self.gate = None;
             }

@@ -117,7 +117,8 @@ impl Subscriptions {
         });
         for (filter, _) in wanted.extract_if(.., |filter, _| suspects.is_forbidden(now, filter)) {
             self.known.remove(&filter);
-            let problem = format!("the remote hangs up on the subscription {filter:?}: check its policy");
+            let problem =
+                format!("remote closes the connection when subscribing to {filter:?} (hint: check its policy)");
             context.show_problem(&filter, Some(&problem));
         }
         wanted
@@ -196,7 +197,7 @@ impl Subscriptions {
         for (at, (filter, qos)) in filters.into_iter().enumerate() {
             let code = ReasonCode(codes.get(at).copied().unwrap_or_default());
             let problem = (qos.is_some() && code.is_error())
-                .then(|| format!("the remote refuses the subscription {filter:?}: {code}"));
+                .then(|| format!("remote rejected the subscription to {filter:?}: {code}"));
             context.show_problem(&filter, problem.as_deref());
             suspects.handle_answer(&filter);
             if let Some(replay) = self.replay.as_mut().filter(|_| problem.is_some()) {

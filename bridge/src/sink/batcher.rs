@@ -9,6 +9,7 @@ use std::{
 };
 
 use primer::Delivery;
+use primer_diagnostic::Diagnostic;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Sink, Target, Verdict, Write};
@@ -26,7 +27,7 @@ use crate::{
 };
 
 /// Reason why sending cannot go on, and the least pause that the remote asks for.
-type Failure = (String, Duration);
+type Failure = (Diagnostic, Duration);
 
 /// Knowledge about a remote that outlasts a connection.
 #[derive(Debug, Clone, Copy, Default)]
@@ -184,12 +185,12 @@ impl<'b> Batcher<'b> {
             Verdict::Rejected(rejection) => self.handle_rejection(rejection)?,
             Verdict::Postponed(rejection, pause) => {
                 self.report(&rejection);
-                return Err((rejection.summary, pause));
+                return Err((rejection.summary.into(), pause));
             }
         }
         self.show_connected(Some(took));
         if self.triage.is_rejecting_all() && self.plan.endpoints.len() > 1 && self.begun.elapsed() > REFUSAL_PAUSE.max {
-            return Err(("the remote rejects all messages".to_owned(), Duration::ZERO)); // tries the next address
+            return Err(("remote is rejecting all messages".into(), Duration::ZERO)); // tries the next address
         }
         Ok(())
     }
@@ -303,7 +304,7 @@ impl<'b> Batcher<'b> {
             self.history.failures = self.history.failures.saturating_add(1);
             if self.history.failures <= STRIKES_MAX {
                 self.report(&rejection);
-                return Err((rejection.summary, Duration::ZERO));
+                return Err((rejection.summary.into(), Duration::ZERO));
             }
         }
         let mut batch = self.batches.pop_front().unwrap_or_default();
@@ -323,7 +324,7 @@ impl<'b> Batcher<'b> {
         self.bridge.count_refusal(&refusal.reason);
         self.bridge.show(self.index, |state| {
             if state.logged.insert(String::new(), refusal.reason.clone()).as_ref() != Some(&refusal.reason) {
-                tracing::warn!("Bridge {}: {refusal}", self.bridge.name);
+                tracing::warn!(error = refusal.to_string(), "remote rejected a batch; retrying");
             }
         });
     }
@@ -331,7 +332,7 @@ impl<'b> Batcher<'b> {
     fn show_connected(&self, took: Option<Duration>) {
         self.bridge.show(self.index, |state| {
             if state.phase != Phase::Connected {
-                tracing::info!("Bridge {}: connected to {}", self.bridge.name, state.address);
+                tracing::info!(address = state.address, "connected to remote");
             }
             state.phase = Phase::Connected;
             state.error = None;

@@ -10,6 +10,7 @@ use hyper::{
 };
 use primer::Delivery;
 use primer_broker::bridging::VIA;
+use primer_diagnostic::Diagnostic;
 use primer_dial::http::{Connection, read_body};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
@@ -47,15 +48,15 @@ pub(super) struct Http {
 }
 
 impl Http {
-    pub(super) async fn open(target: &Target) -> Result<Self, String> {
+    pub(super) async fn open(target: &Target) -> Result<Self, Diagnostic> {
         Ok(Self { connection: Some(connect(target).await?) })
     }
 
     async fn post(
         &mut self,
         target: &Target,
-        request: impl Fn() -> Result<Request<Bytes>, String>,
-    ) -> Result<Verdict, String> {
+        request: impl Fn() -> Result<Request<Bytes>, Diagnostic>,
+    ) -> Result<Verdict, Diagnostic> {
         let mut result = match self.connection.take().filter(|known| !known.is_closed()) {
             Some(known) => exchange(target.patience, known, request()?).await,
             None => Err(NoAnswer::Closed(String::new())),
@@ -74,10 +75,10 @@ impl Http {
             Err(NoAnswer::Closed(error)) => Ok(Verdict::Rejected(Rejection {
                 kind: RejectionKind::Vague,
                 reason: "hang_up".to_owned(),
-                summary: format!("the request failed: {error}"),
+                summary: format!("HTTP request failed: {error}"),
                 detail: String::new(),
             })),
-            Err(NoAnswer::TimedOut) => Err("the remote has not answered a request in time (ack_timeout)".to_owned()),
+            Err(NoAnswer::TimedOut) => Err("HTTP request timed out (`ack_timeout`)".into()),
         }
     }
 }
@@ -107,7 +108,7 @@ impl Answer {
         let rejection = Rejection {
             kind: if status.is_client_error() { RejectionKind::Specific } else { RejectionKind::Vague },
             reason: format!("http_{}", status.as_u16()),
-            summary: format!("the remote answers {status}"),
+            summary: format!("remote returned HTTP {status}"),
             detail: self.text.clone(),
         };
         // These are about the address, the login or the load, and never about a message.
@@ -120,7 +121,7 @@ impl Answer {
     }
 }
 
-async fn connect(target: &Target) -> Result<Connection, String> {
+async fn connect(target: &Target) -> Result<Connection, Diagnostic> {
     Connection::open((target.dialer)(target.endpoint().server.clone()).await?).await
 }
 
@@ -156,7 +157,7 @@ fn request(
     password: Option<&str>,
     content_type: &str,
     body: Bytes,
-) -> Result<Request<Bytes>, String> {
+) -> Result<Request<Bytes>, Diagnostic> {
     let definition = &plan.definition;
     let login = match (&definition.username, password) {
         (Some(user), _) => {

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::{join_all, try_join_all};
 use primer::Delivery;
 use primer_broker::bridging::VIA;
+use primer_diagnostic::Diagnostic;
 use rskafka::{
     BackoffConfig,
     chrono::DateTime,
@@ -48,7 +49,7 @@ struct Part {
 }
 
 impl Kafka {
-    pub(super) async fn open(target: &Target) -> Result<Self, String> {
+    pub(super) async fn open(target: &Target) -> Result<Self, Diagnostic> {
         let definition = &target.plan.definition;
         let server = &target.endpoint().server;
         // The client follows a change of leaders by itself, and then gives up early enough to tell why.
@@ -213,7 +214,7 @@ fn partition_of(key: &[u8], partitions: usize) -> usize {
 }
 
 fn unknown_topic(topic: &str) -> Rejection {
-    let summary = format!("Kafka has no topic {topic:?} for this user: create it, or check the permissions");
+    let summary = format!("Kafka topic {topic:?} does not exist, or this user is not authorized to write to it");
     // Kafka may still be creating the topic.
     Rejection { kind: RejectionKind::Vague, reason: "unknown_topic".to_owned(), summary, detail: String::new() }
 }
@@ -236,8 +237,8 @@ fn verdict_of(error: Error) -> Result<Verdict, Error> {
 }
 
 /// Returns the first cause of an error, since the client wraps it in all that it has tried.
-fn words(error: &Error) -> String {
+fn words(error: &Error) -> Diagnostic {
     let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
     let first = causes.last().map(ToString::to_string).unwrap_or_default();
-    format!("Kafka: {first}")
+    format!("Kafka request failed: {first}").into()
 }

@@ -19,6 +19,8 @@ mod unverified_tls;
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 pub(crate) use self::batcher::{Batcher, RemoteHistory};
+use primer_diagnostic::Diagnostic;
+
 use crate::{
     bridge::Dialer,
     endpoint::{Endpoint, Remote},
@@ -33,7 +35,7 @@ pub(crate) trait Sink: Send {
 }
 
 /// The sink and the remote's answer, or the reason why there is no answer.
-type Outcome = Result<(Box<dyn Sink>, Verdict), String>;
+type Outcome = Result<(Box<dyn Sink>, Verdict), Diagnostic>;
 
 /// Write of one batch.
 pub(crate) struct Write {
@@ -76,20 +78,20 @@ impl Target {
     }
 
     /// Connects, logs in, and makes sure that the remote can take messages as far as that shows without any.
-    pub(crate) async fn open(&self) -> Result<Box<dyn Sink>, String> {
+    pub(crate) async fn open(&self) -> Result<Box<dyn Sink>, Diagnostic> {
         Ok(match &self.endpoint().remote {
             Remote::Http { .. } => Box::new(http::Http::open(self).await?),
             #[cfg(feature = "postgres")]
             Remote::Postgres(database) => Box::new(self.in_time(postgres::Postgres::open(self, database)).await?),
             #[cfg(feature = "kafka")]
             Remote::Kafka { .. } => Box::new(self.in_time(kafka::Kafka::open(self)).await?),
-            other => return Err(format!("this program cannot write batches to {}", other.kind())),
+            other => return Err(format!("this binary does not support batch writes to {}", other.kind()).into()),
         })
     }
 
     #[cfg(any(feature = "postgres", feature = "kafka"))]
-    async fn in_time<T>(&self, work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-        let late = |_| "the remote has not answered in time (ack_timeout)".to_owned();
+    async fn in_time<T>(&self, work: impl Future<Output = Result<T, Diagnostic>>) -> Result<T, Diagnostic> {
+        let late = |_| Diagnostic::new("timed out waiting for the remote (`ack_timeout`)");
         tokio::time::timeout(self.patience, work).await.map_err(late)?
     }
 }

@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, error::Error as _, pin::pin, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{SinkExt, future::join_all};
+use primer_diagnostic::Diagnostic;
 use primer_dial::{Link, Server, Tls};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -97,7 +98,7 @@ pub(super) struct Postgres {
 type Rows = [(usize, Row)];
 
 impl Postgres {
-    pub(super) async fn open(target: &Target, database: &Database) -> Result<Self, String> {
+    pub(super) async fn open(target: &Target, database: &Database) -> Result<Self, Diagnostic> {
         let mut config = Config::new();
         // The stream has TLS already, if it is to have any.
         config.user(&database.username).dbname(&database.name).application_name("primer").ssl_mode(SslMode::Disable);
@@ -213,7 +214,7 @@ impl Postgres {
     }
 
     /// Stores rows. A database closes idle connections, and so a closed one is opened again first.
-    async fn write_rows(&mut self, target: &Target, rows: &Rows) -> Result<Verdict, String> {
+    async fn write_rows(&mut self, target: &Target, rows: &Rows) -> Result<Verdict, Diagnostic> {
         if rows.is_empty() {
             return Ok(Verdict::Accepted { except: Vec::new() });
         }
@@ -261,7 +262,7 @@ impl Drop for Postgres {
 }
 
 /// Opens a stream, and asks for TLS unless it is disabled.
-async fn dial(target: &Target, database: &Database) -> Result<Link, String> {
+async fn dial(target: &Target, database: &Database) -> Result<Link, Diagnostic> {
     let server = &target.endpoint().server;
     let plain = Server { tls: Tls { is_off: true, ..Tls::default() }, ..server.clone() };
     let mut stream = (target.dialer)(plain).await?;
@@ -270,15 +271,16 @@ async fn dial(target: &Target, database: &Database) -> Result<Link, String> {
         stream.write_all(&TLS_REQUEST).await?;
         stream.read_u8().await
     };
-    match answer.await.map_err(|error| format!("the database has not answered: {error}"))? {
+    match answer.await.map_err(|error| format!("failed to negotiate TLS with the database: {error}"))? {
         b'S' => {
             let wrapped = primer_dial::tls::wrap(&config, server, stream).await;
-            let stream = wrapped.map_err(|error| handshake::in_keys(&error.to_string()))?;
+            let stream = wrapped.map_err(handshake::in_keys)?;
             Ok(if server.tls.is_unverified { Unverified::wrap(stream) } else { stream })
         }
-        b'N' if database.requires_tls => Err("the database has no TLS: turn `ssl` on there, or see sslmode".to_owned()),
+        b'N' if database.requires_tls => Err(Diagnostic::new("database server does not support TLS")
+            .with_hint("enable `ssl` on the server, or change `sslmode` in the URL")),
         b'N' => Ok(Unverified::wrap(stream)),
-        _ => Err("this port does not speak the protocol of PostgreSQL".to_owned()),
+        _ => Err("remote is not a PostgreSQL server".into()),
     }
 }
 
@@ -330,15 +332,15 @@ fn last_of_each_key<'r>(table: &Table, rows: &'r Rows) -> impl Iterator<Item = &
     rows.iter().filter(is_last).map(|(_, row)| row)
 }
 
-fn advice_for_key(table: &Table) -> String {
+fn advice_for_key(table: &Table) -> Diagnostic {
     let name = &table.sql_name;
     let id = quoted(&table.columns[0].name);
-    format!(
-        "the table needs a column {id} of the type uuid with a unique index, so that no message is stored twice: \
-         ALTER TABLE {name} ADD COLUMN IF NOT EXISTS {id} uuid; CREATE UNIQUE INDEX ON {name} ({id}). The index may \
-         also have columns that the bridge fills, such as the time. If {id} has another use, give `columns` another \
-         one with the source \"id\""
-    )
+    let message = format!("table {name} must have a uuid column {id} with a unique index to prevent duplicate rows");
+    Diagnostic::new(message).with_hint(format!(
+        "run `ALTER TABLE {name} ADD COLUMN IF NOT EXISTS {id} uuid; CREATE UNIQUE INDEX ON {name} ({id})`; the index \
+         may include other columns that the bridge writes, such as the time; if {id} is used for something else, map \
+         another column to \"id\" in `columns`"
+    ))
 }
 
 fn is_in(classes: &[&str], error: &DbError) -> bool {
@@ -365,27 +367,29 @@ fn refusal_of_row(error: &DbError) -> Rejection {
     let code = error.code().code();
     let detail = [Some(error.message()), error.detail()].into_iter().flatten().collect::<Vec<_>>().join("; ");
     let kind = if is_of_row(error) { RejectionKind::Specific } else { RejectionKind::Vague };
-    Rejection { kind, reason: format!("sql_{code}"), summary: format!("the database rejected a row ({code})"), detail }
+    Rejection { kind, reason: format!("sql_{code}"), summary: format!("database rejected a row ({code})"), detail }
 }
 
 fn postponement(error: &DbError) -> Verdict {
     let code = error.code().code();
-    let summary = format!("the database answers: {} ({code})", error.message());
+    let summary = format!("database error: {} ({code})", error.message());
     let detail = error.detail().unwrap_or_default().to_owned();
     let rejection = Rejection { kind: RejectionKind::Vague, reason: format!("sql_{code}"), summary, detail };
     Verdict::Postponed(rejection, Duration::ZERO)
 }
 
-fn words(error: &Error) -> String {
+fn words(error: &Error) -> Diagnostic {
     match (error.as_db_error(), error.source()) {
         (Some(said), _) if *said.code() == SqlState::UNDEFINED_COLUMN => {
-            format!("the database answers: {}; add it, or list the columns of your table in `columns`", said.message())
+            Diagnostic::new(format!("database error: {}", said.message()))
+                .with_hint("add the column, or list the table's columns in `columns`")
         }
         (Some(said), _) if *said.code() == SqlState::INVALID_COLUMN_REFERENCE => {
-            format!("the database answers: {}; create a unique index on the columns of `upsert_key`", said.message())
+            Diagnostic::new(format!("database error: {}", said.message()))
+                .with_hint("create a unique index on the `upsert_key` columns")
         }
-        (Some(said), _) => format!("the database answers: {} ({})", said.message(), said.code().code()),
-        (None, Some(cause)) => format!("{error}: {cause}"),
-        (None, None) => error.to_string(),
+        (Some(said), _) => format!("database error: {} ({})", said.message(), said.code().code()).into(),
+        (None, Some(cause)) => format!("{error}: {cause}").into(),
+        (None, None) => error.to_string().into(),
     }
 }

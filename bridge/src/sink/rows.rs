@@ -146,7 +146,7 @@ pub(super) fn row(plan: &Plan, kinds: &[Kind], delivery: &Delivery) -> Result<Ro
     let columns = &plan.table.columns;
     let payload = delivery.payload();
     let has_fields = columns.iter().any(|column| matches!(column.source, Source::Field(_)));
-    let no_json = |error| refusal("no_json", "a column needs a field of JSON, and the payload is no JSON", error);
+    let no_json = |error| refusal("no_json", "a column requires JSON, but the payload is not valid JSON", error);
     let json = if has_fields { read_json(payload, TREE_BYTES_MAX).map_err(no_json)? } else { Json::Null };
     let topic = plan.map_out(delivery.topic()).0;
     let text = as_text(trim(payload));
@@ -154,7 +154,8 @@ pub(super) fn row(plan: &Plan, kinds: &[Kind], delivery: &Delivery) -> Result<Ro
 
     let mut row = Row::with_capacity(columns.len());
     for (column, kind) in columns.iter().zip(kinds.iter().copied()) {
-        let no_text = || refusal("no_text", "a column needs a text, and gets bytes or the character 0", &column.name);
+        let no_text =
+            || refusal("no_text", "invalid UTF-8 or a null character in the value for a text column", &column.name);
         let converted = |text: &str| text_for_column(text, kind);
         let value = match &column.source {
             Source::Id => Some(MessageUuid::of(delivery).to_string()),
@@ -180,7 +181,7 @@ pub(super) fn row(plan: &Plan, kinds: &[Kind], delivery: &Delivery) -> Result<Ro
             return Err(no_text());
         }
         if kind == Kind::Time && value.as_deref().is_some_and(is_ambiguous_date) {
-            let summary = "a date does not begin with its year, so day and month are unclear: convert it in a rule";
+            let summary = "ambiguous date (must start with the year)";
             return Err(refusal("ambiguous_date", summary, &column.name));
         }
         row.push(value);

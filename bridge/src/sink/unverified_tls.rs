@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// the first message of the server.
 const ASKS_FOR_PASSWORD: [u8; 9] = [b'R', 0, 0, 0, 8, 0, 0, 0, 3];
 
-const REFUSAL: &str = "the database asks for the password in clear, and nothing proves that it is the right server: \
-                       use scram-sha-256 there, or give the bridge a `cafile`";
+const REFUSAL: &str = "refusing to send a cleartext password to an unverified database server (hint: enable \
+                       scram-sha-256 on the server, or set `cafile` on the bridge)";
 
 /// Stream that fails if the server asks for the password in clear.
 #[derive(Debug)]

@@ -91,7 +91,7 @@ impl Network {
                 if opened.as_ref().is_err_and(|cable| *cable == Cable::Silent) {
                     sleep(server.patience.unwrap()).await;
                 }
-                opened.map(|stream| Box::new(stream) as _).map_err(|cable| format!("the cable is {cable:?}"))
+                opened.map(|stream| Box::new(stream) as _).map_err(|cable| format!("the cable is {cable:?}").into())
             })
         })
     }

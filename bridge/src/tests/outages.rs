@@ -221,7 +221,7 @@ fn after_an_outage_urgent_lanes_and_the_present_come_first() {
         let out = json!([
             {"topic": "a/#", "live_first": true}, {"topic": "alarm", "lane": "alarms"}, {"topic": "live", "qos": 0},
         ]);
-        let edge = edge(network, &json!({"out": out, "rate": 10, "stamp": true}));
+        let edge = edge(network, &json!({"out": out, "rate": 10, "timestamp": true}));
         for (topic, count) in [("a/1", 100), ("alarm", 7), ("live", 5)] {
             edge.publish(topic, 0..count, 1).await;
         }

@@ -39,7 +39,7 @@ fn messages_that_the_remote_never_takes_become_dead_letters_and_the_rest_goes_on
         let status = edge.status().await;
         let reasons = ["hang_up", "not_authorized", "too_large"].map(|reason| (reason.to_owned(), 1));
         assert_eq!((status.counters.refused, status.lanes[0].dead_letters), (BTreeMap::from(reasons), 3));
-        assert!(status.problems[0].contains("refuses the subscription \"denied\""), "{:?}", status.problems);
+        assert!(status.problems[0].contains("rejected the subscription to \"denied\""), "{:?}", status.problems);
     });
 }
 

@@ -37,7 +37,10 @@ fn a_filter_on_which_the_remote_hangs_up_blocks_neither_the_outbox_nor_the_other
             assert_eq!(repetitions(&far.numbers("a/1"), 200), 0);
             assert!(far.script().filters.iter().eq(["do/#", "set/#"]) && far.script().connects.len() < 10);
             let problems = edge.status().await.problems;
-            assert_eq!(problems, ["the remote hangs up on the subscription \"forbidden\": check its policy"]);
+            assert_eq!(
+                problems,
+                ["remote closes the connection when subscribing to \"forbidden\" (hint: check its policy)"]
+            );
         });
     }
 }
@@ -103,7 +106,7 @@ fn another_broker_gets_nothing_but_topic_and_payload_and_a_primer_gets_a_third()
 fn marks_and_the_state_go_to_another_broker_as_the_keys_say() {
     for (keys, has_mark, has_state) in [
         (json!({"notify": "up"}), false, true),
-        (json!({"notify": "up", "notify_remote": false, "marks": true}), true, false),
+        (json!({"notify": "up", "notify_remote": false, "loop_detection": true}), true, false),
     ] {
         simulate(1, async |network| {
             let far = Remote::start(network, "far");

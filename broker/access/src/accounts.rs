@@ -95,19 +95,19 @@ pub fn user_key(name: &str) -> String {
     format!("{USER}{name}")
 }
 
-/// Rule about the topics that some clients may use. It means the same as its line in an ACL file.
+/// Access control rule that grants or denies access to topics. Equivalent to a line in an ACL file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AclRule {
-    /// Kind of the clients.
+    /// Which clients the rule applies to.
     pub who: AclSubject,
-    /// Name of the user or of the group.
+    /// User or group name. Required for user and group rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Right that the rule gives or denies.
+    /// Access that the rule grants or denies.
     pub access: Access,
-    /// Topic filter. For a group and for everybody, `%u` stands for the user name and `%c` for the client identifier.
+    /// Topic filter. In `group` and `everybody` rules, `%u` expands to the user name and `%c` to the client ID.
     pub topic: String,
 }
 
@@ -116,11 +116,11 @@ pub struct AclRule {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum AclSubject {
-    /// Clients of one user.
+    /// Clients authenticated as a specific user.
     User,
     /// Members of a group.
     Group,
-    /// Clients without a proven user name.
+    /// Unauthenticated clients.
     Anonymous,
     /// All clients.
     Everybody,
@@ -144,16 +144,16 @@ impl AclSubject {
 #[non_exhaustive]
 pub enum AclRuleError {
     /// A user or a group has no name.
-    #[error("`name` is missing: the name of the user or of the group")]
+    #[error("`name` is required for user and group rules")]
     NoName,
     /// The rule has a name, and is for no user and no group.
-    #[error("only a rule for a user or a group has a `name`")]
+    #[error("`name` is only allowed in user and group rules")]
     NeedlessName,
     /// The name has a control character.
-    #[error("`name` has a control character")]
+    #[error("`name` must not contain control characters")]
     ControlCharacter,
     /// The topic has a placeholder that would not be replaced.
-    #[error("%u and %c work only in rules for a group or for everybody")]
+    #[error("%u and %c are only allowed in rules that apply to a group or to everybody")]
     Placeholder,
     /// The topic is invalid.
     #[error(transparent)]
@@ -194,7 +194,9 @@ impl AclRule {
 /// Writes the rule as the arguments of `primer acl create`.
 impl fmt::Display for AclRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "--{}", self.who.name())?;
+        // The flag is `--everybody`, although the stored and JSON name is `everybody`.
+        let flag = self.who.name();
+        write!(f, "--{flag}")?;
         if let Some(name) = &self.name {
             write!(f, " {name}")?;
         }

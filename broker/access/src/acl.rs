@@ -41,6 +41,7 @@ use primer_core::{
     scope::Scope,
     topic::{self, TopicError},
 };
+use primer_diagnostic::Hint;
 use serde::{Deserialize, Serialize};
 
 use self::filters::Filters;
@@ -61,10 +62,10 @@ pub(crate) const WIDE: [char; 3] = ['+', '#', '/'];
 #[non_exhaustive]
 pub enum AclError {
     /// The file is too long.
-    #[error("the ACL file has more than {FILE_BYTES_MAX} bytes")]
+    #[error("ACL file exceeds {FILE_BYTES_MAX} bytes")]
     TooLong,
     /// A line is invalid.
-    #[error("line {line}: `{text}`: {why}")]
+    #[error("line {line}: \"{text}\": {why}")]
     Line {
         /// Line number, starting at 1.
         line: usize,
@@ -80,29 +81,36 @@ pub enum AclError {
 #[non_exhaustive]
 pub enum RuleError {
     /// The line is not UTF-8.
-    #[error("it is not UTF-8")]
+    #[error("invalid UTF-8")]
     NotUtf8,
     /// The first word is unknown.
-    #[error("a line begins with `user`, `group`, `topic`, `pattern` or `#`")]
+    #[error("line must start with `user`, `group`, `topic`, `pattern` or `#`")]
     Word,
     /// `user` without a name.
-    #[error("the name of the user is missing: write `user NAME`")]
+    #[error("missing user name, expected `user NAME`")]
     NoUser,
     /// `group` without a name.
-    #[error("the name of the group is missing: write `group NAME`")]
+    #[error("missing group name, expected `group NAME`")]
     NoGroup,
     /// A rule without a topic.
-    #[error("the topic is missing: write `topic [read|write|readwrite|deny] TOPIC`")]
+    #[error("missing topic, expected `topic [read|write|readwrite|deny] TOPIC`")]
     NoTopic,
     /// The access is unknown.
-    #[error("`{0}` is no access: write read, write, readwrite or deny before a topic that has spaces")]
+    #[error("access type must be read, write, readwrite or deny, got {0:?}")]
     Access(String),
     /// The topic is not a valid filter.
-    #[error("the topic {0}")]
+    #[error("invalid topic filter: {0}")]
     Topic(#[from] TopicError),
     /// The topic has too many levels.
-    #[error("the topic has more than {RULE_LEVELS_MAX} levels")]
+    #[error("topic filter must have at most {RULE_LEVELS_MAX} levels")]
     TooDeep,
+}
+
+impl Hint for AclError {
+    fn hint(&self) -> Option<String> {
+        matches!(self, Self::Line { why: RuleError::Access(_), .. })
+            .then(|| "if the topic contains spaces, put an access type before it".to_owned())
+    }
 }
 
 /// The client whose rights are checked.
@@ -132,14 +140,14 @@ pub enum Reading {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Access {
-    /// Subscribing and receiving.
+    /// Allows subscribing and receiving messages.
     Read,
-    /// Publishing.
+    /// Allows publishing.
     Write,
-    /// Both of these.
+    /// Allows both subscribing and publishing.
     #[serde(rename = "readwrite")]
     Both,
-    /// Neither, whatever other rules say.
+    /// Denies all access, overriding any other rule.
     Deny,
 }
 

@@ -10,6 +10,7 @@
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use primer_core::{address, topic};
+use primer_diagnostic::Hint;
 use serde::Deserialize;
 
 use crate::{
@@ -36,14 +37,20 @@ const RESERVED: [&str; 9] = [
 #[non_exhaustive]
 pub enum DynamicSecurityError {
     /// The file is too long.
-    #[error("the file has more than {FILE_BYTES_MAX} bytes")]
+    #[error("dynamic security file exceeds {FILE_BYTES_MAX} bytes")]
     TooLong,
     /// The file is not JSON of the plugin's form.
-    #[error("it is not a file of mosquitto's dynamic security plugin: {0}")]
+    #[error("invalid mosquitto dynamic security file: {0}")]
     Json(#[from] serde_json::Error),
     /// The password of a client cannot be used.
-    #[error("the client `{0}`: {1}")]
+    #[error("client {0:?}: {1}")]
     Hash(String, HashError),
+}
+
+impl Hint for DynamicSecurityError {
+    fn hint(&self) -> Option<String> {
+        None
+    }
 }
 
 /// Users and rights of a file.

@@ -25,7 +25,7 @@ pub enum GrantError {
     #[error("{0}")]
     Field(&'static str),
     /// The rights exceed a limit.
-    #[error("the groups, attributes and rules are too large")]
+    #[error("groups, attributes and ACL rules exceed the size limit")]
     TooLarge,
 }
 

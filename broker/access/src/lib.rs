@@ -1,7 +1,7 @@
 //! Access control for MQTT clients: password files, ACL files, and a rate limiter for password attempts.
 //!
 //! The crate contains only pure functions and state machines: text and time are arguments, and the caller reads and
-//! writes the files. The broker, `primer user --file` and the tests therefore check a file with the same code.
+//! writes the files. The broker, `primer user create --file` and the tests therefore check a file with the same code.
 //!
 //! - [`passwords`] reads, checks and edits password files in mosquitto's format.
 //! - [`acl`] reads ACL files in mosquitto's format and checks the rights of a client.

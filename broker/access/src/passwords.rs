@@ -15,6 +15,7 @@ mod hash;
 
 use std::collections::BTreeMap;
 
+use primer_diagnostic::Hint;
 use sha2::{Digest, Sha512};
 
 pub use self::{
@@ -28,7 +29,7 @@ use crate::limits::FILE_BYTES_MAX;
 #[non_exhaustive]
 pub enum PasswordFileError {
     /// The file is too long.
-    #[error("the password file has more than {FILE_BYTES_MAX} bytes")]
+    #[error("password file exceeds {FILE_BYTES_MAX} bytes")]
     TooLong,
     /// A line is invalid.
     #[error("line {line}: {why}")]
@@ -45,16 +46,16 @@ pub enum PasswordFileError {
 #[non_exhaustive]
 pub enum LineError {
     /// The line is not UTF-8.
-    #[error("it is not UTF-8: user names are, and hashes are ASCII")]
+    #[error("invalid UTF-8")]
     NotUtf8,
     /// The line has no colon.
-    #[error("it has no colon: write USER:HASH, or run `primer user create USER --file FILE`")]
+    #[error("missing colon, expected USER:HASH")]
     NoColon,
     /// The user name is not allowed.
-    #[error("the user name `{0}` is empty, or has a control character: run `primer user create USER --file FILE`")]
+    #[error("user name must not be empty or contain control characters, got \"{0}\"")]
     Name(String),
     /// An earlier line has the same user.
-    #[error("the user `{name}` stands in line {before} already: remove one of the two")]
+    #[error("duplicate user {name:?}, first defined on line {before}")]
     Duplicate {
         /// Name of the user.
         name: String,
@@ -62,16 +63,31 @@ pub enum LineError {
         before: usize,
     },
     /// The line has a plain-text password, or nothing, instead of a hash.
-    #[error("the password of `{0}` is not hashed: run `primer user hash --file FILE`, which hashes it")]
+    #[error("password for user {0:?} is not hashed")]
     Plain(String),
     /// The hash is invalid.
-    #[error("the user `{name}`: {why}; set the password anew with `primer user passwd {name} --file FILE`")]
+    #[error("user {name:?}: {why}")]
     Hash {
         /// Name of the user.
         name: String,
         /// Error in the hash.
         why: HashError,
     },
+}
+
+impl Hint for PasswordFileError {
+    fn hint(&self) -> Option<String> {
+        let Self::Line { why, .. } = self else { return None };
+        Some(match why {
+            LineError::NotUtf8 => return None,
+            LineError::NoColon | LineError::Name(_) => {
+                "remove the line, then add the user with `primer user create USER --file FILE`".to_owned()
+            }
+            LineError::Duplicate { .. } => "remove one of the two lines".to_owned(),
+            LineError::Plain(_) => "run `primer user hash --file FILE` to hash plaintext passwords".to_owned(),
+            LineError::Hash { name, .. } => format!("reset the password with `primer user passwd {name} --file FILE`"),
+        })
+    }
 }
 
 /// Users of a password file.
@@ -206,7 +222,8 @@ mod tests {
     }
 
     fn refused(file: &[u8]) -> String {
-        Passwords::parse(file).unwrap_err().to_string()
+        let error = Passwords::parse(file).unwrap_err();
+        format!("{error}\n{}", error.hint().unwrap_or_default())
     }
 
     #[test]
@@ -243,14 +260,17 @@ mod tests {
     #[test]
     fn a_line_that_is_wrong_refuses_the_file_and_says_where_and_what_to_do() {
         for (line, words) in [
-            (&b"bob"[..], &["line 2", "no colon", "USER:HASH"][..]),
-            (b"bob:secret", &["line 2", "`bob` is not hashed", "primer user hash --file FILE"]),
-            (b"bob:", &["line 2", "`bob` is not hashed"]),
-            (b":$6$", &["line 2", "user name ``"]),
+            (&b"bob"[..], &["line 2", "missing colon", "USER:HASH"][..]),
+            (b"bob:secret", &["line 2", "\"bob\" is not hashed", "primer user hash --file FILE"]),
+            (b"bob:", &["line 2", "\"bob\" is not hashed"]),
+            (b":$6$", &["line 2", "user name must not be empty", "got \"\""]),
             (b"a\x07b:$6$", &["line 2", "a\\u{7}b"]),
-            (b"bob:$5$abc$def", &["line 2", "`bob`", "unknown kind", "primer user passwd bob --file FILE"]),
-            (b"bob:$7$10000001$abcd$AAAA", &["line 2", "`bob`", "10000001 iterations", "10000000"]),
-            (b"b\xffb:$6$", &["line 2", "not UTF-8"]),
+            (
+                b"bob:$5$abc$def",
+                &["line 2", "\"bob\"", "unsupported password hash type", "primer user passwd bob --file FILE"],
+            ),
+            (b"bob:$7$10000001$abcd$AAAA", &["line 2", "\"bob\"", "iterations", "10000000, got 10000001"]),
+            (b"b\xffb:$6$", &["line 2", "invalid UTF-8"]),
         ] {
             let error = refused(&[format!("alice:{SHA512}\n").as_bytes(), line, b"\n"].concat());
             for word in words {
@@ -260,9 +280,9 @@ mod tests {
         let twice = format!("\nalice:{SHA512}\n#\n alice:{SHA512}\n");
         assert_eq!(
             refused(twice.as_bytes()),
-            "line 4: the user `alice` stands in line 2 already: remove one of the two"
+            "line 4: duplicate user \"alice\", first defined on line 2\nremove one of the two lines"
         );
-        assert!(refused(&vec![b'\n'; FILE_BYTES_MAX + 1]).contains("more than"));
+        assert!(refused(&vec![b'\n'; FILE_BYTES_MAX + 1]).contains("exceeds"));
     }
 
     #[test]

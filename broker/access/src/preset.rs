@@ -63,7 +63,7 @@ const ZIGBEE2MQTT: Rules = &[(Access::Both, "%t/#"), (Access::Both, "homeassista
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Preset {
-    /// The topics below `devices/NAME`, and the twin of that name.
+    /// Topics under `devices/NAME`, and the device's own twin.
     Sensor,
     /// The default topics of one Tasmota device.
     Tasmota,
@@ -73,13 +73,13 @@ pub enum Preset {
     Esphome,
     /// The default topics of Zigbee2MQTT, and Home Assistant's discovery topics.
     Zigbee2mqtt,
-    /// Reading of all topics, and of the state of the broker and its devices.
+    /// Read-only access to all topics, and to broker and device status.
     Viewer,
-    /// All topics, and no queue or log.
+    /// All topics, but no queues or logs.
     Device,
     /// All topics, queues, logs and twins.
     App,
-    /// The rights of `app`, all commands, and the dashboard.
+    /// Everything in `app`, plus all admin commands and the dashboard.
     Admin,
 }
 
@@ -94,7 +94,7 @@ pub enum PresetError {
     #[error("invalid device topic {0:?}: it must not be empty, contain +, # or %, start with $, or end with /")]
     InvalidTopic(String),
     /// A topic was given for a set that doesn't depend on one.
-    #[error("a topic can only be specified with the sets sensor, tasmota, shelly, esphome and zigbee2mqtt")]
+    #[error("a topic can only be specified with sensor, tasmota, shelly, esphome or zigbee2mqtt permissions")]
     UnexpectedTopic,
 }
 

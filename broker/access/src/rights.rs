@@ -99,8 +99,8 @@ impl Rights<'_> {
             false => rule.action != Operation::Publish && covers_subscription(rule, topic),
         };
         match self.grant.rules.as_ref()?.iter().find(decides).filter(|rule| !rule.allows) {
-            Some(rule) => Some(format!("a rule from {issuer}: {rule}")),
-            None => self.fallback().is_none().then(|| format!("no rule from {issuer} lets the client {verb} it")),
+            Some(rule) => Some(format!("rule from {issuer}: {rule}")),
+            None => self.fallback().is_none().then(|| format!("no rule from {issuer} grants {verb} access")),
         }
     }
 

@@ -141,7 +141,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Inflating<S> {
             *excess = (*excess + used).saturating_sub(EXPANSION_MAX * made);
             // Empty blocks cost time, and no limit on packets sees them.
             if *excess > PIECE_BYTES {
-                return Poll::Ready(Err(io::Error::other("the compressed stream is much longer than its content")));
+                return Poll::Ready(Err(io::Error::other("compressed stream exceeds the overhead limit")));
             }
             if used + made > 0 {
                 continue;

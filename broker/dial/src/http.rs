@@ -10,6 +10,7 @@ use hyper::{
     header::{HeaderValue, USER_AGENT},
 };
 use hyper_util::rt::TokioIo;
+use primer_diagnostic::{Context, Diagnostic};
 
 use crate::Link;
 
@@ -22,8 +23,8 @@ impl Connection {
     ///
     /// # Errors
     /// Fails with a reason for the user.
-    pub async fn open(link: Link) -> Result<Self, String> {
-        let (sender, driver) = http1::handshake(TokioIo::new(link)).await.map_err(|error| error.to_string())?;
+    pub async fn open(link: Link) -> Result<Self, Diagnostic> {
+        let (sender, driver) = http1::handshake(TokioIo::new(link)).await.context("HTTP handshake failed")?;
         tokio::spawn(driver);
         Ok(Self(sender))
     }
@@ -32,11 +33,11 @@ impl Connection {
     ///
     /// # Errors
     /// Fails with a reason for the user. The server may have got the request.
-    pub async fn send(&mut self, mut request: Request<Bytes>) -> Result<Response<Incoming>, String> {
+    pub async fn send(&mut self, mut request: Request<Bytes>) -> Result<Response<Incoming>, Diagnostic> {
         let agent = HeaderValue::from_static(concat!("primer/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().entry(USER_AGENT).or_insert(agent);
-        self.0.ready().await.map_err(|error| error.to_string())?;
-        self.0.send_request(request.map(Full::new)).await.map_err(|error| error.to_string())
+        self.0.ready().await.context("HTTP request failed")?;
+        self.0.send_request(request.map(Full::new)).await.context("HTTP request failed")
     }
 
     /// Returns true if the connection has ended.
@@ -50,9 +51,9 @@ impl Connection {
 ///
 /// # Errors
 /// Fails if the body breaks off, or has more than `bytes_max` bytes.
-pub async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, String> {
+pub async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, Diagnostic> {
     match Limited::new(body, bytes_max).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) => Err(format!("the body of the answer: {}", error.source().unwrap_or(&*error))),
+        Err(error) => Err(format!("failed to read response body: {}", error.source().unwrap_or(&*error)).into()),
     }
 }

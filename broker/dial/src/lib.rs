@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use primer_diagnostic::{Diagnostic, Hint};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -57,7 +58,7 @@ pub struct Server {
     /// Time limit for each step of opening a connection; [`CONNECT_TIMEOUT`] if this is `None`.
     pub patience: Option<Duration>,
     /// Time after which the system gives up a TCP connection whose other end does not answer.
-    pub dead_after: Option<Duration>,
+    pub tcp_user_timeout: Option<Duration>,
 }
 
 /// TLS options.
@@ -100,7 +101,7 @@ pub type Link = Box<dyn Stream>;
 #[non_exhaustive]
 pub enum LinkError {
     /// No address of the host accepts connections.
-    #[error("no broker at {place}: {why}. Is it running? -h and -p name another")]
+    #[error("failed to connect to {place}: {why}")]
     Refused {
         /// Address of the server.
         place: String,
@@ -108,7 +109,7 @@ pub enum LinkError {
         why: String,
     },
     /// The host name cannot be resolved.
-    #[error("{host:?} is no name or address of a host (-h): {why}")]
+    #[error("failed to resolve host {host:?}: {why}")]
     Name {
         /// Name that was given.
         host: String,
@@ -116,7 +117,7 @@ pub enum LinkError {
         why: String,
     },
     /// Nothing listens on the Unix socket.
-    #[error("no broker at the socket {}: {why}", path.display())]
+    #[error("failed to connect to socket {}: {why}", path.display())]
     Unix {
         /// Path that was given.
         path: PathBuf,
@@ -124,7 +125,7 @@ pub enum LinkError {
         why: io::Error,
     },
     /// The local address does not belong to this machine, or its family differs from the broker's.
-    #[error("-A {bind}: {why}")]
+    #[error("failed to bind to local address {bind}: {why}")]
     Bind {
         /// Address that was given.
         bind: IpAddr,
@@ -132,32 +133,47 @@ pub enum LinkError {
         why: String,
     },
     /// The proxy does not open the connection.
-    #[error("the proxy at {place}: {why}")]
+    #[error("failed to connect through proxy {place}: {why}")]
     Proxy {
         /// Address of the server.
         place: String,
         /// Reason.
-        why: String,
+        why: Diagnostic,
     },
     /// Invalid TLS options, or an invalid file named there.
     #[error("{0}")]
-    TlsOptions(String),
+    TlsOptions(Diagnostic),
     /// The TLS handshake failed.
-    #[error("TLS with {place}: {why}")]
+    #[error("TLS handshake with {place} failed: {why}")]
     Tls {
         /// Address of the server.
         place: String,
         /// Reason.
-        why: String,
+        why: Diagnostic,
     },
     /// The server does not speak WebSocket, or refuses MQTT.
-    #[error("WebSocket with {place}: {why}")]
+    #[error("WebSocket handshake with {place} failed: {why}")]
     WebSocket {
         /// Address of the server.
         place: String,
         /// Reason.
-        why: String,
+        why: Diagnostic,
     },
+}
+
+/// Hints name command-line flags, in backticks. Callers that have settings instead replace the names.
+impl Hint for LinkError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Refused { .. } => {
+                Some("check that the broker is running, or specify its address with `-h` and `-p`".to_owned())
+            }
+            Self::Name { .. } | Self::Unix { .. } | Self::Bind { .. } => None,
+            Self::Proxy { why, .. } | Self::TlsOptions(why) | Self::Tls { why, .. } | Self::WebSocket { why, .. } => {
+                why.hint.clone()
+            }
+        }
+    }
 }
 
 impl Server {
@@ -206,13 +222,13 @@ pub async fn open(server: &Server, tls: Option<&tls::Config>) -> Result<Link, Li
             let port = proxy::port(url);
             let mut stream = connect(&url.host, port, server).await?;
             let request = proxy::request(&mut stream, url, server.host(), server.port());
-            let answer = timeout(patience, request).await.unwrap_or_else(|_| Err("it does not answer".to_owned()));
+            let answer = timeout(patience, request).await.unwrap_or_else(|_| Err("timed out".into()));
             answer.map_err(|why| LinkError::Proxy { place: place(&url.host, port), why })?;
             Box::new(stream)
         }
         (None, None) => Box::new(connect(server.host(), server.port(), server).await?),
     };
-    let silence = |place| move |_| LinkError::Tls { place, why: "no answer".to_owned() };
+    let silence = |place| move |_| LinkError::Tls { place, why: "timed out".into() };
     let link = match tls {
         Some(config) => timeout(patience, tls::wrap(config, server, link)).await.map_err(silence(server.place()))??,
         None => link,
@@ -220,7 +236,7 @@ pub async fn open(server: &Server, tls: Option<&tls::Config>) -> Result<Link, Li
     if server.websocket {
         return timeout(patience, websocket::wrap(server, link))
             .await
-            .map_err(|_| LinkError::WebSocket { place: server.place(), why: "no answer".to_owned() })?;
+            .map_err(|_| LinkError::WebSocket { place: server.place(), why: "timed out".into() })?;
     }
     Ok(link)
 }
@@ -231,17 +247,17 @@ async fn connect(host: &str, port: u16, server: &Server) -> Result<TcpStream, Li
     let patience = server.patience.unwrap_or(CONNECT_TIMEOUT);
     let name = |why: String| LinkError::Name { host: host.to_owned(), why };
     let found = timeout(patience, lookup_host((host, port))).await;
-    let found = found.map_err(|_| name(format!("the name server has not answered in {} s", patience.as_secs())))?;
+    let found = found.map_err(|_| name(format!("DNS lookup timed out after {}s", patience.as_secs())))?;
     let addresses: Vec<SocketAddr> = found.map_err(|error| name(error.to_string()))?.collect();
-    let mut last = "the name has no address".to_owned();
+    let mut last = "no addresses found for host".to_owned();
     for address in addresses {
-        match timeout(patience, connect_to(address, bind, server.dead_after)).await {
+        match timeout(patience, connect_to(address, bind, server.tcp_user_timeout)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(AddressError::Bind(why))) => {
                 return Err(LinkError::Bind { bind: bind.unwrap_or(address.ip()), why });
             }
-            Ok(Err(AddressError::Connect(error))) => last = reason(&error),
-            Err(_) => last = format!("no answer in {} s", patience.as_secs()),
+            Ok(Err(AddressError::Connect(error))) => last = reason(&error).message,
+            Err(_) => last = format!("timed out after {}s", patience.as_secs()),
         }
     }
     Err(LinkError::Refused { place: place(host, port), why: last })
@@ -256,29 +272,29 @@ enum AddressError {
 async fn connect_to(
     address: SocketAddr,
     bind: Option<IpAddr>,
-    dead_after: Option<Duration>,
+    tcp_user_timeout: Option<Duration>,
 ) -> Result<TcpStream, AddressError> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     let socket = socket.map_err(AddressError::Connect)?;
     if let Some(bind) = bind {
         if bind.is_ipv4() != address.is_ipv4() {
-            let why = format!("{address} cannot be reached from it");
+            let why = format!("{address} is unreachable from local address {bind}");
             return Err(AddressError::Connect(io::Error::new(io::ErrorKind::AddrNotAvailable, why)));
         }
-        socket.bind(SocketAddr::new(bind, 0)).map_err(|error| AddressError::Bind(reason(&error)))?;
+        socket.bind(SocketAddr::new(bind, 0)).map_err(|error| AddressError::Bind(reason(&error).message))?;
     }
     let stream = socket.connect(address).await.map_err(AddressError::Connect)?;
     stream.set_nodelay(true).map_err(AddressError::Connect)?;
-    tune(&SockRef::from(&stream), dead_after).map_err(AddressError::Connect)?;
+    tune(&SockRef::from(&stream), tcp_user_timeout).map_err(AddressError::Connect)?;
     Ok(stream)
 }
 
-fn tune(socket: &SockRef<'_>, dead_after: Option<Duration>) -> io::Result<()> {
+fn tune(socket: &SockRef<'_>, tcp_user_timeout: Option<Duration>) -> io::Result<()> {
     // On a slow link, an urgent packet would otherwise wait behind megabytes in the kernel.
     #[cfg(target_os = "linux")]
     // Old kernels lack this option.
     let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-    let Some(time) = dead_after else { return Ok(()) };
+    let Some(time) = tcp_user_timeout else { return Ok(()) };
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(time))?;
     let step = (time / 4).clamp(Duration::from_secs(1), Duration::from_secs(3600));
@@ -287,16 +303,16 @@ fn tune(socket: &SockRef<'_>, dead_after: Option<Duration>) -> io::Result<()> {
 
 /// Describes an error of the system or of TLS for the user.
 #[must_use]
-pub fn reason(error: &io::Error) -> String {
+pub fn reason(error: &io::Error) -> Diagnostic {
     // With TLS 1.3 a broker refuses a client certificate after the handshake, so any read may return this error.
     if let Some(error) = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) {
         return tls::describe(error);
     }
     match error.kind() {
-        io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
-        io::ErrorKind::ConnectionReset => "connection reset".to_owned(),
-        io::ErrorKind::UnexpectedEof => "the broker closed the connection".to_owned(),
-        _ => error.to_string(),
+        io::ErrorKind::ConnectionRefused => "connection refused".into(),
+        io::ErrorKind::ConnectionReset => "connection reset".into(),
+        io::ErrorKind::UnexpectedEof => "the broker closed the connection".into(),
+        _ => error.to_string().into(),
     }
 }
 

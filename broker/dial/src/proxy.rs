@@ -4,6 +4,7 @@
 use std::io;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use primer_diagnostic::Diagnostic;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -22,7 +23,7 @@ pub(super) fn port(url: &Url) -> u16 {
 ///
 /// # Errors
 /// Returns an error if the proxy refuses the connection, or speaks another protocol.
-pub(super) async fn request(stream: &mut TcpStream, url: &Url, host: &str, port: u16) -> Result<(), String> {
+pub(super) async fn request(stream: &mut TcpStream, url: &Url, host: &str, port: u16) -> Result<(), Diagnostic> {
     if url.scheme == "http" {
         http(stream, url, &super::place(host, port)).await
     } else {
@@ -30,7 +31,7 @@ pub(super) async fn request(stream: &mut TcpStream, url: &Url, host: &str, port:
     }
 }
 
-async fn http(stream: &mut TcpStream, url: &Url, place: &str) -> Result<(), String> {
+async fn http(stream: &mut TcpStream, url: &Url, place: &str) -> Result<(), Diagnostic> {
     let login = url.username.as_ref().map(|user| {
         let pair = format!("{user}:{}", url.password.as_deref().unwrap_or_default());
         format!("Proxy-Authorization: Basic {}\r\n", BASE64_STANDARD.encode(pair))
@@ -42,50 +43,54 @@ async fn http(stream: &mut TcpStream, url: &Url, place: &str) -> Result<(), Stri
     while !head.ends_with(b"\r\n\r\n") {
         head.extend(read::<1>(stream).await?);
         if head.len() > HEAD_BYTES_MAX || !head.iter().zip(b"HTTP/").all(|(got, wanted)| got == wanted) {
-            return Err("it is no HTTP proxy".to_owned());
+            return Err("invalid HTTP proxy response".into());
         }
     }
     let head = String::from_utf8_lossy(&head);
     match head.lines().next().and_then(|line| line.split_once(' ')).map_or("", |(_, status)| status) {
         status if status.starts_with('2') => Ok(()),
-        status if status.starts_with("407") => Err("it wants a valid login: http://NAME:PASSWORD@HOST".to_owned()),
-        status => Err(format!("it answers {}", status.escape_debug())),
+        status if status.starts_with("407") => Err(Diagnostic::new("proxy authentication required")
+            .with_hint("put valid credentials in the proxy URL: http://USER:PASSWORD@HOST")),
+        status => Err(format!("proxy returned HTTP {}", status.escape_debug()).into()),
     }
 }
 
-async fn socks(stream: &mut TcpStream, url: &Url, host: &str, port: u16) -> Result<(), String> {
+async fn socks(stream: &mut TcpStream, url: &Url, host: &str, port: u16) -> Result<(), Diagnostic> {
     let user = url.username.as_deref();
     let method = if user.is_some() { 2 } else { 0 };
     stream.write_all(&[5, 1, method]).await.map_err(lost)?;
     match read::<2>(stream).await? {
         [5, chosen] if chosen == method => {}
-        [5, 0xFF] if user.is_some() => return Err("it takes no user name".to_owned()),
-        [5, 0xFF] => return Err("it wants a user name: socks5h://NAME:PASSWORD@HOST".to_owned()),
-        _ => return Err("it is no SOCKS5 proxy".to_owned()),
+        [5, 0xFF] if user.is_some() => return Err("proxy does not support password authentication".into()),
+        [5, 0xFF] => {
+            let hint = "put credentials in the proxy URL: socks5h://USER:PASSWORD@HOST";
+            return Err(Diagnostic::new("proxy authentication required").with_hint(hint));
+        }
+        _ => return Err("invalid SOCKS5 proxy response".into()),
     }
     if let Some(user) = user {
         let mut login = vec![1];
-        push(&mut login, user, "the user name")?;
-        push(&mut login, url.password.as_deref().unwrap_or_default(), "the password")?;
+        push(&mut login, user, "proxy user name")?;
+        push(&mut login, url.password.as_deref().unwrap_or_default(), "proxy password")?;
         stream.write_all(&login).await.map_err(lost)?;
         let [_, status] = read::<2>(stream).await?;
         if status != 0 {
-            return Err("it refuses the user name and password".to_owned());
+            return Err("proxy rejected the user name or password".into());
         }
     }
     let mut connect = vec![5, 1, 0, 3];
-    push(&mut connect, host, "the name of the broker")?;
+    push(&mut connect, host, "host name")?;
     connect.extend_from_slice(&port.to_be_bytes());
     stream.write_all(&connect).await.map_err(lost)?;
     let [_, status, _, kind] = read::<4>(stream).await?;
     if status != 0 {
-        return Err(refusal(status).to_owned());
+        return Err(refusal(status).into());
     }
     let len = match kind {
         1 => 4,
         3 => usize::from(read::<1>(stream).await?[0]),
         4 => 16,
-        _ => return Err("it is no SOCKS5 proxy".to_owned()),
+        _ => return Err("invalid SOCKS5 proxy response".into()),
     };
     let mut bound = vec![0; len + 2];
     stream.read_exact(&mut bound).await.map_err(lost)?;
@@ -93,34 +98,34 @@ async fn socks(stream: &mut TcpStream, url: &Url, host: &str, port: u16) -> Resu
 }
 
 /// Appends a text, preceded by its length.
-fn push(into: &mut Vec<u8>, text: &str, what: &str) -> Result<(), String> {
-    let len = u8::try_from(text.len()).map_err(|_| format!("{what} is longer than 255 bytes"))?;
+fn push(into: &mut Vec<u8>, text: &str, what: &str) -> Result<(), Diagnostic> {
+    let len = u8::try_from(text.len()).map_err(|_| format!("{what} exceeds 255 bytes"))?;
     into.push(len);
     into.extend_from_slice(text.as_bytes());
     Ok(())
 }
 
-async fn read<const N: usize>(stream: &mut TcpStream) -> Result<[u8; N], String> {
+async fn read<const N: usize>(stream: &mut TcpStream) -> Result<[u8; N], Diagnostic> {
     let mut bytes = [0; N];
     stream.read_exact(&mut bytes).await.map_err(lost)?;
     Ok(bytes)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is what map_err gives")]
-fn lost(error: io::Error) -> String {
+fn lost(error: io::Error) -> Diagnostic {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => "it closed the connection".to_owned(),
-        _ => error.to_string(),
+        io::ErrorKind::UnexpectedEof => "proxy closed the connection".into(),
+        _ => error.to_string().into(),
     }
 }
 
 const fn refusal(status: u8) -> &'static str {
     match status {
-        2 => "its rules forbid this broker",
-        3 => "it does not reach the network of the broker",
-        4 => "it does not reach the broker",
-        5 => "the broker refuses its connection",
-        6 => "the broker does not answer it",
-        _ => "it cannot connect to the broker",
+        2 => "connection not allowed by proxy rules",
+        3 => "destination network unreachable",
+        4 => "destination host unreachable",
+        5 => "destination refused the connection",
+        6 => "connection to the destination timed out",
+        _ => "proxy could not connect to the destination",
     }
 }

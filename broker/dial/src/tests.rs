@@ -36,10 +36,16 @@ async fn say(link: &mut Link, text: &[u8]) -> Vec<u8> {
     back
 }
 
+/// Renders an error together with its hint.
+pub(crate) fn with_hint(error: impl Into<Diagnostic>) -> String {
+    let Diagnostic { message, hint } = error.into();
+    format!("{message}{}", hint.map(|hint| format!(" (hint: {hint})")).unwrap_or_default())
+}
+
 async fn refused(server: &Server) -> String {
     match open(server, None).await {
         Ok(_) => panic!("connected"),
-        Err(error) => error.to_string(),
+        Err(error) => with_hint(error),
     }
 }
 
@@ -61,7 +67,7 @@ async fn tcp_and_unix_sockets_carry_bytes() {
     assert_eq!(say(&mut link, b"hello").await, b"hello");
     std::fs::remove_file(&path).unwrap();
     let why = refused(&server).await;
-    assert!(why.contains("no broker at the socket") && why.contains(".sock"), "{why}");
+    assert!(why.contains("failed to connect to socket") && why.contains(".sock"), "{why}");
 }
 
 #[tokio::test]
@@ -69,16 +75,17 @@ async fn a_broker_that_is_not_there_is_named() {
     let (listener, port) = listener().await;
     drop(listener);
     let why = refused(&server_at(port)).await;
-    assert!(why.contains(&format!("no broker at 127.0.0.1:{port}: connection refused. Is it running?")), "{why}");
+    let expected = format!("failed to connect to 127.0.0.1:{port}: connection refused (hint: check that the broker");
+    assert!(why.contains(&expected), "{why}");
     let server = Server { host: Some("no such host".to_owned()), ..Server::default() };
     let why = refused(&server).await;
-    assert!(why.contains("\"no such host\" is no name or address of a host (-h)"), "{why}");
+    assert!(why.contains("failed to resolve host \"no such host\""), "{why}");
     let server = Server { bind: Some("192.0.2.1".parse().unwrap()), ..server_at(port) };
     let why = refused(&server).await;
-    assert!(why.starts_with("-A 192.0.2.1: "), "{why}");
+    assert!(why.starts_with("failed to bind to local address 192.0.2.1: "), "{why}");
     let server = Server { bind: Some("::1".parse().unwrap()), ..server_at(port) };
     let why = refused(&server).await;
-    assert!(why.contains("cannot be reached from it"), "{why}");
+    assert!(why.contains("is unreachable from local address ::1"), "{why}");
 }
 
 #[tokio::test]
@@ -127,7 +134,8 @@ async fn a_server_without_websocket_is_told() {
         let _ = stream.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").await;
     });
     let why = refused(&Server { websocket: true, ..server_at(port) }).await;
-    assert!(why.contains("it answers at /mqtt (--ws-path) 404 Not Found: is this a WebSocket port"), "{why}");
+    assert!(why.contains("server returned HTTP 404 Not Found for /mqtt"), "{why}");
+    assert!(why.contains("accepts WebSocket connections on this port and path (`--ws-path`)"), "{why}");
 }
 
 /// Starts a proxy that expects the first bytes of each pair and answers with the second.
@@ -168,12 +176,12 @@ async fn a_proxy_connects_us() {
 async fn a_proxy_that_does_not_connect_us_says_why() {
     let login = (&b"\x05\x01\x02"[..], &b"\x05\x02"[..]);
     for (script, says) in [
-        (vec![(&b"\x05\x01\x02"[..], &b"\x05\xff"[..])], "it takes no user name"),
-        (vec![(&b"\x05\x01\x02"[..], &b"HT"[..])], "it is no SOCKS5 proxy"),
-        (vec![login, (b"\x01\x02me\x02pw", b"\x01\x01")], "it refuses the user name and password"),
-        (vec![login, (b"\x01\x02me\x02pw", b"\x01\x00"), (CONNECT, b"\x05\x05\x00\x01")], "the broker refuses"),
+        (vec![(&b"\x05\x01\x02"[..], &b"\x05\xff"[..])], "does not support password authentication"),
+        (vec![(&b"\x05\x01\x02"[..], &b"HT"[..])], "invalid SOCKS5 proxy response"),
+        (vec![login, (b"\x01\x02me\x02pw", b"\x01\x01")], "rejected the user name or password"),
+        (vec![login, (b"\x01\x02me\x02pw", b"\x01\x00"), (CONNECT, b"\x05\x05\x00\x01")], "destination refused"),
     ] {
         let why = refused(&proxy(script).await).await;
-        assert!(why.starts_with("the proxy at 127.0.0.1:") && why.contains(says), "{why}");
+        assert!(why.starts_with("failed to connect through proxy 127.0.0.1:") && why.contains(says), "{why}");
     }
 }

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
 
+use primer_diagnostic::{Context, Diagnostic};
 use rustls::{
     ClientConfig, InconsistentKeys, RootCertStore,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier},
@@ -51,7 +52,7 @@ pub fn config(server: &Server) -> Result<Option<Config>, LinkError> {
     make(&server.tls).map(|config| Some(Arc::new(config))).map_err(LinkError::TlsOptions)
 }
 
-fn make(tls: &Tls) -> Result<ClientConfig, String> {
+fn make(tls: &Tls) -> Result<ClientConfig, Diagnostic> {
     let provider = Arc::new(provider(tls.ciphers.as_deref())?);
     let versions: &[_] = match tls.version {
         Some(12) => &[&TLS12],
@@ -59,7 +60,7 @@ fn make(tls: &Tls) -> Result<ClientConfig, String> {
         None => &[&TLS13, &TLS12],
     };
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions);
-    let builder = builder.map_err(|error| format!("these options leave no way to speak TLS: {error}"))?;
+    let builder = builder.context("incompatible TLS options")?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier(tls, &provider)?);
     let mut config = match (&tls.cert, &tls.key) {
         (Some(cert), Some(key)) => {
@@ -73,7 +74,7 @@ fn make(tls: &Tls) -> Result<ClientConfig, String> {
     Ok(config)
 }
 
-fn verifier(tls: &Tls, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerCertVerifier>, String> {
+fn verifier(tls: &Tls, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerCertVerifier>, Diagnostic> {
     let algorithms = provider.signature_verification_algorithms;
     if tls.is_unverified {
         return Ok(Arc::new(verify::Unverified(algorithms.supported_schemes())));
@@ -84,7 +85,9 @@ fn verifier(tls: &Tls, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerC
         authorities = certificates(path, "--cafile")?;
         for certificate in &authorities {
             let added = roots.add(certificate.clone());
-            added.map_err(|error| format!("--cafile {}: {}", path.display(), error_text::authority(&error)))?;
+            added.map_err(|error| {
+                error_text::authority(&error).context(format!("invalid `--cafile` {}", path.display()))
+            })?;
         }
     }
     if let Some(path) = &tls.capath {
@@ -96,10 +99,10 @@ fn verifier(tls: &Tls, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerC
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     if roots.is_empty() {
-        return Err("this system has no certificates of authorities to trust: name them with --cafile".to_owned());
+        return Err("no trusted CA certificates found on this system, and `--cafile` is not set".into());
     }
     let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
-    let inner = inner.map_err(|error| format!("whom to trust: {error}"))?;
+    let inner = inner.context("failed to load trusted CA certificates")?;
     let named = Version1 { authorities, revoked: Vec::new(), algorithms };
     Ok(Arc::new(verify::Verifier { inner, named, takes_any_name: tls.insecure }))
 }
@@ -119,7 +122,7 @@ fn certified_key(
 }
 
 /// Returns the ciphers of `--ciphers`. Those of TLS 1.3 are always included, as with OpenSSL.
-fn provider(ciphers: Option<&str>) -> Result<CryptoProvider, String> {
+fn provider(ciphers: Option<&str>) -> Result<CryptoProvider, Diagnostic> {
     let mut provider = ring::default_provider();
     let Some(list) = ciphers else { return Ok(provider) };
     let mut wanted = Vec::new();
@@ -127,7 +130,8 @@ fn provider(ciphers: Option<&str>) -> Result<CryptoProvider, String> {
         let known = CIPHERS.iter().find(|(openssl, suite)| *openssl == name || format!("{suite:?}") == name);
         let (_, suite) = known.ok_or_else(|| {
             let names: Vec<&str> = CIPHERS.iter().map(|(name, _)| *name).collect();
-            format!("--ciphers: {name:?} is not supported; these are: {}", names.join(":"))
+            Diagnostic::new(format!("unsupported cipher {name:?} in `--ciphers`"))
+                .with_hint(format!("supported ciphers are {}", names.join(":")))
         })?;
         wanted.push(*suite);
     }
@@ -136,37 +140,40 @@ fn provider(ciphers: Option<&str>) -> Result<CryptoProvider, String> {
 }
 
 /// Returns the certificates in a directory. Other files are skipped, since keys and links lie there too.
-fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let entries = fs::read_dir(path).map_err(|error| format!("--capath {}: {error}", path.display()))?;
+fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, Diagnostic> {
+    let entries = fs::read_dir(path).with_context(|| format!("failed to read `--capath` {}", path.display()))?;
     let files = entries.flatten().filter_map(|entry| CertificateDer::pem_file_iter(entry.path()).ok());
     let found: Vec<_> = files.flatten().flatten().collect();
     if found.is_empty() {
-        return Err(format!("--capath {}: no file in it is a PEM certificate", path.display()));
+        return Err(format!("no PEM certificates found in `--capath` {}", path.display()).into());
     }
     Ok(found)
 }
 
-fn certificates(path: &Path, flag: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let wrong = |why: String| format!("{flag} {}: {why}", path.display());
-    let bytes = fs::read(path).map_err(|error| wrong(error.to_string()))?;
+fn certificates(path: &Path, flag: &str) -> Result<Vec<CertificateDer<'static>>, Diagnostic> {
+    let file = format!("`{flag}` {}", path.display());
+    let bytes = fs::read(path).with_context(|| format!("failed to read {file}"))?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let found = found.map_err(|error| wrong(format!("it is no PEM file: {error}")))?;
+    let found = found.with_context(|| format!("invalid PEM data in {file}"))?;
     if found.is_empty() {
-        return Err(wrong("it has no certificate (-----BEGIN CERTIFICATE-----)".to_owned()));
+        return Err(Diagnostic::new(format!("no certificate found in {file}"))
+            .with_hint("the file must be in PEM format and contain -----BEGIN CERTIFICATE-----"));
     }
     Ok(found)
 }
 
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let wrong = |why: &str| format!("--key {}: {why}", path.display());
-    let bytes = fs::read(path).map_err(|error| wrong(&error.to_string()))?;
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Diagnostic> {
+    let file = format!("`--key` {}", path.display());
+    let bytes = fs::read(path).with_context(|| format!("failed to read {file}"))?;
     let is_locked = bytes.windows(9).any(|piece| piece == b"ENCRYPTED");
     PrivateKeyDer::from_pem_slice(&bytes).map_err(|_| {
-        wrong(if is_locked {
-            "it is locked with a password, which is not supported: `openssl pkey -in KEY -out OPEN` opens it"
+        if is_locked {
+            Diagnostic::new(format!("failed to load {file}: encrypted private keys are not supported"))
+                .with_hint(format!("decrypt the key with `openssl pkey -in {} -out NEW_FILE`", path.display()))
         } else {
-            "it has no private key (-----BEGIN PRIVATE KEY-----)"
-        })
+            Diagnostic::new(format!("no private key found in {file}"))
+                .with_hint("the file must be in PEM format and contain -----BEGIN PRIVATE KEY-----")
+        }
     })
 }
 
@@ -175,9 +182,9 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 /// # Errors
 /// Returns an error with the reason and a remedy.
 pub async fn wrap(config: &Config, server: &Server, link: Link) -> Result<Link, LinkError> {
-    let failed = |why: String| LinkError::Tls { place: server.place(), why };
+    let failed = |why: Diagnostic| LinkError::Tls { place: server.place(), why };
     let name = ServerName::try_from(server.host().to_owned());
-    let name = name.map_err(|_| failed(format!("{:?} is no name that a certificate can have", server.host())))?;
+    let name = name.map_err(|_| failed(format!("invalid TLS server name {:?}", server.host()).into()))?;
     match TlsConnector::from(Arc::clone(config)).connect(name, link).await {
         Ok(stream) => Ok(Box::new(stream)),
         Err(error) => Err(failed(explain(&error))),
@@ -185,10 +192,10 @@ pub async fn wrap(config: &Config, server: &Server, link: Link) -> Result<Link, 
 }
 
 /// Describes a failed handshake, with a remedy.
-fn explain(error: &io::Error) -> String {
+fn explain(error: &io::Error) -> Diagnostic {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => {
-            "it closed the connection: is this the port for TLS?".to_owned()
+            Diagnostic::new("server closed the connection").with_hint(error_text::CHECK_PORT)
         }
         _ => super::reason(error),
     }

@@ -4,6 +4,7 @@
 //! passwords without escapes, and a parser of RFC 3986 would take the `#` of a filter for a fragment.
 
 use hyper::http::uri::Authority;
+use primer_diagnostic::Hint;
 
 /// Parts of a URL. Nothing is percent-decoded: `%` and `:` in a password stand for themselves.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,13 +23,37 @@ pub struct Url {
     pub path: Option<String>,
 }
 
+/// Error returned by [`parse`]. Messages never quote the URL, because it may contain a password.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UrlError {
+    /// The URL has no `://`.
+    #[error("URL must start with a scheme, such as mqtt://")]
+    MissingScheme,
+    /// The host and port cannot be parsed.
+    #[error("URL must contain a valid HOST, HOST:PORT or [IPV6]:PORT")]
+    InvalidAuthority,
+    /// The host is empty.
+    #[error("URL must contain a host")]
+    MissingHost,
+    /// The port is not a number, or is out of range.
+    #[error("port must be a number between 1 and 65535")]
+    InvalidPort,
+}
+
+impl Hint for UrlError {
+    fn hint(&self) -> Option<String> {
+        None
+    }
+}
+
 /// Parses a URL. IPv6 addresses stand in brackets.
 ///
 /// # Errors
 /// Returns an error that names the invalid part.
-pub fn parse(text: &str) -> Result<Url, String> {
+pub fn parse(text: &str) -> Result<Url, UrlError> {
     let Some((scheme, rest)) = text.split_once("://") else {
-        return Err("it has no scheme, as mqtt:// is one".to_owned());
+        return Err(UrlError::MissingScheme);
     };
     let (server, path) = match rest.split_once('/') {
         Some((server, path)) => (server, Some(path.to_owned())),
@@ -43,15 +68,15 @@ pub fn parse(text: &str) -> Result<Url, String> {
         Some(Err(name)) => (Some(name.to_owned()), None),
         None => (None, None),
     };
-    let authority: Authority = place.parse().map_err(|_| "it has no valid HOST, HOST:PORT or [IPV6]:PORT")?;
+    let authority: Authority = place.parse().map_err(|_| UrlError::InvalidAuthority)?;
     let host = authority.host().trim_start_matches('[').trim_end_matches(']');
     if host.is_empty() {
-        return Err("it names no host".to_owned());
+        return Err(UrlError::MissingHost);
     }
     let port = authority.port_u16().filter(|port| *port > 0);
     let has_port = place != authority.host();
     if has_port && port.is_none() {
-        return Err("its port is no number from 1 to 65535".to_owned());
+        return Err(UrlError::InvalidPort);
     }
     Ok(Url { scheme: scheme.to_ascii_lowercase(), username, password, host: host.to_owned(), port, path })
 }
@@ -82,14 +107,14 @@ mod tests {
     #[test]
     fn a_wrong_url_is_refused_with_a_reason() {
         for (text, words) in [
-            ("broker/a", "no scheme"),
-            ("mqtt:///a", "no valid HOST"),
-            ("mqtt://:1/a", "names no host"),
-            ("mqtt://h:0/a", "no number"),
-            ("mqtt://h:99999/a", "no number"),
+            ("broker/a", "must start with a scheme"),
+            ("mqtt:///a", "a valid HOST"),
+            ("mqtt://:1/a", "must contain a host"),
+            ("mqtt://h:0/a", "port must be a number"),
+            ("mqtt://h:99999/a", "port must be a number"),
             ("mqtt://[::1/a", "[IPV6]"),
         ] {
-            let why = parse(text).expect_err(text);
+            let why = parse(text).expect_err(text).to_string();
             assert!(why.contains(words), "{text}: {why}");
         }
     }

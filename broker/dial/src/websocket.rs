@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_util::{Sink, Stream as _};
+use primer_diagnostic::Diagnostic;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::{
     WebSocketStream, client_async,
@@ -25,21 +26,28 @@ const PATH_DEFAULT: &str = "/mqtt";
 
 /// Requests an upgrade to WebSocket with MQTT from the server.
 pub(super) async fn wrap(server: &Server, link: Link) -> Result<Link, LinkError> {
-    let failed = |why: String| LinkError::WebSocket { place: server.place(), why };
+    const CHECK_PORT: &str = "check that the broker accepts WebSocket connections on this port";
+    let failed = |why: Diagnostic| LinkError::WebSocket { place: server.place(), why };
     // TLS runs beneath WebSocket, so the scheme is always ws.
     let host = if server.unix.is_some() { "localhost".to_owned() } else { server.place() };
     let path = server.websocket_path.as_deref().unwrap_or(PATH_DEFAULT);
-    let mut request = format!("ws://{host}{path}").into_client_request().map_err(|error| failed(error.to_string()))?;
+    let mut request =
+        format!("ws://{host}{path}").into_client_request().map_err(|error| failed(error.to_string().into()))?;
     request.headers_mut().insert("Sec-WebSocket-Protocol", HeaderValue::from_static("mqtt"));
     match client_async(request, link).await {
         Ok((socket, _)) => Ok(Box::new(Socket { socket, rest: Bytes::new() })),
         Err(Error::Http(response)) => {
             let status = response.status();
-            let path = if status == StatusCode::NOT_FOUND { format!("at {path} (--ws-path) ") } else { String::new() };
-            Err(failed(format!("it answers {path}{status}: is this a WebSocket port of the broker?")))
+            let why = if status == StatusCode::NOT_FOUND {
+                Diagnostic::new(format!("server returned HTTP {status} for {path}"))
+                    .with_hint(format!("{CHECK_PORT} and path (`--ws-path`)"))
+            } else {
+                Diagnostic::new(format!("server returned HTTP {status}")).with_hint(CHECK_PORT)
+            };
+            Err(failed(why))
         }
         Err(Error::Io(error)) => Err(failed(super::reason(&error))),
-        Err(error) => Err(failed(format!("{error}: is this a WebSocket port of the broker?"))),
+        Err(error) => Err(failed(Diagnostic::new(error.to_string()).with_hint(CHECK_PORT))),
     }
 }
 
@@ -61,7 +69,7 @@ impl AsyncRead for Socket {
             match ready!(Pin::new(&mut self.socket).poll_next(context)) {
                 Some(Ok(Message::Binary(bytes))) => self.rest = bytes,
                 Some(Ok(Message::Text(_))) => {
-                    let why = "the broker sends text in WebSocket, and MQTT is binary";
+                    let why = "received a WebSocket text frame, but MQTT requires binary frames";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, why)));
                 }
                 Some(Ok(Message::Close(_))) | None => return Poll::Ready(Ok(())),

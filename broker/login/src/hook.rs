@@ -25,13 +25,17 @@ use crate::{
     service::Service,
 };
 
-const DENIED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "the hook has denied the login");
-const IGNORED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "the hook has answered `ignore`, or with a status 4xx");
-const EXPIRED: Denial = (ReasonCode::NOT_AUTHORIZED, "`expire_at` in the answer of the hook is in the past");
-const BUSY: Denial = (ReasonCode::SERVER_BUSY, "too many logins wait for the hook");
-const AWAY: Denial = (ReasonCode::SERVER_UNAVAILABLE, "the hook does not answer, and no earlier login is remembered");
-const CHANGED: Denial =
-    (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "the hook does not answer, and the last login had another password");
+const DENIED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "login denied by the authentication hook");
+const IGNORED: Denial =
+    (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "authentication hook returned `ignore` or a 4xx status");
+const EXPIRED: Denial = (ReasonCode::NOT_AUTHORIZED, "authentication hook returned an `expire_at` in the past");
+const BUSY: Denial = (ReasonCode::SERVER_BUSY, "too many logins are waiting for the authentication hook");
+const AWAY: Denial =
+    (ReasonCode::SERVER_UNAVAILABLE, "authentication hook is unavailable and no cached login was found");
+const CHANGED: Denial = (
+    ReasonCode::BAD_USER_NAME_OR_PASSWORD,
+    "authentication hook is unavailable and the password does not match the cached login",
+);
 
 /// Authority that asks an HTTP service.
 #[derive(Debug)]
@@ -56,7 +60,7 @@ impl Hook {
     pub fn load(options: &HookOptions, memory: &HookMemory) -> Result<Self, OptionError> {
         let service = Service::new(&options.url, options.service_cafile.as_deref(), "hook.service_cafile")?;
         let authorization = options.authorization.as_ref().map(|secret| HeaderValue::from_str(&secret.0)).transpose();
-        let why = "the text is not a valid value of an HTTP header".to_owned();
+        let why = "must be a valid HTTP header value".into();
         let mut authorization = authorization.map_err(|_| OptionError { key: "hook.authorization", why })?;
         authorization.iter_mut().for_each(|value| value.set_sensitive(true));
         Ok(Self {
@@ -118,11 +122,16 @@ impl Hook {
         };
         let url = &self.service.url;
         match (&answer, self.is_away.swap(matches!(answer, Answer::Unusable(_)), Relaxed)) {
-            (Answer::Unusable(why), false) => {
-                tracing::warn!("The hook at {url} fails: {why}; only clients with a remembered login can connect");
+            (Answer::Unusable(error), false) => {
+                tracing::warn!(
+                    %url,
+                    error = error.message.as_str(),
+                    hint = error.hint.as_deref(),
+                    "authentication hook failed; accepting only cached logins"
+                );
             }
             (Answer::Unusable(_), true) | (_, false) => {}
-            (_, true) => tracing::info!("The hook at {url} answers again"),
+            (_, true) => tracing::info!(%url, "authentication hook recovered"),
         }
         Some(answer)
     }

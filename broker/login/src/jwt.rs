@@ -12,6 +12,7 @@ use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use primer::Node;
 use primer_access::GrantError;
 use primer_broker::access::{Attempt, AuthDecision, Authority, Denial, Grant, Issuer, PendingDecision, ReasonCode};
+use primer_diagnostic::{Context, Diagnostic};
 use serde_json::{Map, Value};
 
 use self::{key::Key, remote_keys::RemoteKeys, token::Token};
@@ -20,8 +21,8 @@ use crate::{
     options::{JwtOptions, OptionError, Secret},
 };
 
-const UNSIGNED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "no known key has signed the token");
-const NO_KEYS: Denial = (ReasonCode::SERVER_UNAVAILABLE, "the broker cannot fetch the key of the token");
+const UNSIGNED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "token is not signed by a trusted key");
+const NO_KEYS: Denial = (ReasonCode::SERVER_UNAVAILABLE, "failed to fetch the token's signing key");
 
 /// Authority that admits clients with a valid token.
 #[derive(Debug)]
@@ -57,7 +58,8 @@ impl Tokens {
         for (claim, value) in &mut checks {
             *value = value.replace("${clientid}", "%c").replace("${username}", "%u");
             if value.contains("${") {
-                let why = format!("{claim}: the placeholders are %c, %u, ${{clientid}} and ${{username}}");
+                let why = Diagnostic::new(format!("unknown placeholder in claim {claim:?}"))
+                    .with_hint("supported placeholders are %c, %u, ${clientid} and ${username}");
                 return Err(wrong("jwt.verify_claims")(why));
             }
         }
@@ -88,19 +90,19 @@ impl Tokens {
     ) -> Result<AuthDecision, &'static str> {
         let mut grant = Grant::from_claims(Issuer::Token, claims).map_err(|error| match error {
             GrantError::Field(why) => why,
-            _ => "the rights in the token are too large",
+            _ => "permissions in the token exceed the size limit",
         })?;
         grant.expires_unix_s = seconds(claims, "exp")?.map(|end_s| end_s.saturating_add(self.leeway_s));
         if grant.is_expired(unix_ms) {
-            return Err("the token has expired");
+            return Err("token has expired");
         }
         if seconds(claims, "nbf")?.is_some_and(|start_s| unix_ms / 1000 + self.leeway_s < start_s) {
-            return Err("the token is not valid yet: compare the clocks of the issuer and the broker");
+            return Err("token is not valid yet (hint: check for clock skew between the issuer and the broker)");
         }
         for (claim, template) in &self.checks {
             let wanted = expand(template, attempt);
             if !claims.get(claim).zip(wanted).is_some_and(|(value, wanted)| has(value, &wanted)) {
-                return Err("a claim of the token lacks the value that jwt.verify_claims requires");
+                return Err("token claims do not match `jwt.verify_claims`");
             }
         }
         // With both placeholders in a value, a client could shift text between its two names.
@@ -109,7 +111,7 @@ impl Tokens {
             _ if is_name_proven => attempt.username,
             None => None,
             Some(value) => {
-                Some(value.as_str().filter(|name| is_name(name)).ok_or("the token has an invalid user name")?)
+                Some(value.as_str().filter(|name| is_name(name)).ok_or("token contains an invalid user name")?)
             }
         };
         Ok(AuthDecision::Yes { user: user.map(Arc::from), grant })
@@ -136,7 +138,9 @@ fn is_name(text: &str) -> bool {
 
 /// Reads a NumericDate (RFC 7519, section 2). Times before 1970 become 0.
 fn seconds(claims: &Map<String, Value>, name: &str) -> Result<Option<u64>, &'static str> {
-    let read = |value: &Value| value.as_f64().map(|seconds| seconds as u64).ok_or("`exp` or `nbf` is not a number");
+    let read = |value: &Value| {
+        value.as_f64().map(|seconds| seconds as u64).ok_or("token claims `exp` and `nbf` must be numbers")
+    };
     claims.get(name).map(read).transpose()
 }
 
@@ -156,31 +160,36 @@ fn has(claim: &Value, wanted: &str) -> bool {
     })
 }
 
-fn secret_key(Secret(text): &Secret, is_base64: bool) -> Result<Key, String> {
+fn secret_key(Secret(text): &Secret, is_base64: bool) -> Result<Key, Diagnostic> {
     if text.contains("-----BEGIN") {
-        return Err("this is a key in PEM, not a secret: name its file in jwt.public_key".to_owned());
+        return Err(Diagnostic::new("expected a shared secret, got a PEM key")
+            .with_hint("set `jwt.public_key` to the path of the key file instead"));
     }
     if text.starts_with("REPLACE-WITH-") {
-        return Err("this is the published example: make a secret with `openssl rand -hex 32`".to_owned());
+        return Err(Diagnostic::new("secret must not be the example value from the documentation")
+            .with_hint("generate a secret with `openssl rand -hex 32`"));
     }
     let decoded = || BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('=').replace('-', "+").replace('_', "/")).ok();
     let bytes = if is_base64 { decoded() } else { Some(text.clone().into_bytes()) };
-    let why = "the secret is empty, or is not Base64 although jwt.secret_base64 is set";
-    bytes.as_deref().and_then(Key::secret).ok_or_else(|| why.to_owned())
+    let why = "secret must not be empty, and must be valid base64 if `jwt.secret_base64` is set";
+    bytes.as_deref().and_then(Key::secret).ok_or_else(|| why.into())
 }
 
-fn read_keys(path: &Path, parse: impl Fn(&[u8]) -> Result<Vec<Key>, &'static str>) -> Result<Vec<Key>, String> {
-    let wrong = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
-    if !path.metadata().map_err(|error| wrong(&error))?.is_file() {
-        return Err(wrong(&"it is no regular file")); // reading a pipe would block
+fn read_keys(path: &Path, parse: impl Fn(&[u8]) -> Result<Vec<Key>, Diagnostic>) -> Result<Vec<Key>, Diagnostic> {
+    let failed = || format!("failed to read {}", path.display());
+    if !path.metadata().with_context(failed)?.is_file() {
+        return Err(format!("{} is not a regular file", path.display()).into()); // reading a pipe would block
     }
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| wrong(&error))? > DOCUMENT_BYTES_MAX {
-        return Err(wrong(&format_args!("the file has more than {DOCUMENT_BYTES_MAX} bytes")));
+    if read.with_context(failed)? > DOCUMENT_BYTES_MAX {
+        return Err(format!("{} exceeds {DOCUMENT_BYTES_MAX} bytes", path.display()).into());
     }
-    let keys = parse(&bytes).map_err(|why| wrong(&why))?;
-    if keys.is_empty() { Err(wrong(&"the file has no key for HMAC, RSA, ES256, ES384 or EdDSA")) } else { Ok(keys) }
+    let keys = parse(&bytes).context(path.display())?;
+    if keys.is_empty() {
+        return Err(format!("no HMAC, RSA, ES256, ES384 or EdDSA key found in {}", path.display()).into());
+    }
+    Ok(keys)
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub(crate) const JOBS_MAX: usize = 4096;
 /// Maximum number of passwords with a fast check in memory: more than a full table has entries.
 pub(crate) const PROOFS_MAX: usize = 65_536;
 
-/// Maximum number of writes per `keep` for a login that does not change. The login may end a hundredth earlier.
+/// Maximum number of writes per `cache_ttl` for a login that does not change. The login may end a hundredth earlier.
 pub(crate) const RENEWALS_PER_KEEP: u64 = 100;
 
 /// A full table loses one entry in this many, so that the search for entries is rare.

@@ -2,6 +2,8 @@
 
 use std::{fmt, path::PathBuf, time::Duration};
 
+use primer_diagnostic::{Diagnostic, Hint};
+
 use crate::service::ServiceUrl;
 
 /// Text that `Debug` does not show.
@@ -16,12 +18,18 @@ impl fmt::Debug for Secret {
 
 /// Invalid option, or an invalid file that an option names. No authority was created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{key}: {why}")]
+#[error("invalid `{key}`: {why}")]
 pub struct OptionError {
     /// Key of the configuration.
     pub key: &'static str,
     /// Fault and remedy.
-    pub why: String,
+    pub why: Diagnostic,
+}
+
+impl Hint for OptionError {
+    fn hint(&self) -> Option<String> {
+        self.why.hint.clone()
+    }
 }
 
 /// Options of [`Tokens`](crate::Tokens). The keys of all sources are valid together.

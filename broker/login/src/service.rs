@@ -15,6 +15,7 @@ use hyper::{
     header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue},
 };
 use parking_lot::Mutex;
+use primer_diagnostic::{Context, Diagnostic};
 use primer_dial::{
     LinkError, Server, Tls,
     http::{Connection, read_body},
@@ -63,16 +64,16 @@ impl FromStr for ServiceUrl {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let url = Self(text.parse().map_err(|_| "it is not a valid URL; placeholders are not supported")?);
+        let url = Self(text.parse().map_err(|_| "must be a valid URL without placeholders")?);
         let has_port = url.authority().len() > url.0.host().unwrap_or_default().len();
         if !matches!(url.0.scheme_str(), Some("http" | "https")) || url.host().is_empty() {
-            Err("a URL begins with http:// or https:// and a host")
+            Err("URL must start with http:// or https:// and contain a host")
         } else if url.authority().contains('@') {
-            Err("a user name or a password in the URL is not supported")
+            Err("URL must not contain a user name or password")
         } else if text.contains("${") {
-            Err("placeholders in the URL are not supported")
+            Err("URL must not contain placeholders")
         } else if has_port && url.0.port_u16().is_none_or(|port| port == 0) {
-            Err("the port is not a number from 1 to 65535")
+            Err("port must be a number between 1 and 65535")
         } else {
             Ok(url)
         }
@@ -115,7 +116,7 @@ impl Service {
         let port = url.0.port_u16().unwrap_or(if url.is_tls() { 443 } else { 80 });
         let server = Server { host: Some(url.host().to_owned()), port: Some(port), tls, ..Server::default() };
         let tls = tls::config(&server)
-            .map_err(|error| OptionError { key: cafile_key, why: error.to_string().replace("--cafile", "the file") })?;
+            .map_err(|error| OptionError { key: cafile_key, why: rename_cafile(error.into(), cafile_key) })?;
         Ok(Self { url: url.clone(), cafile_key, server, tls, idle: Mutex::default() })
     }
 
@@ -125,7 +126,7 @@ impl Service {
         body: Option<Bytes>,
         authorization: Option<&HeaderValue>,
         time_limit: Duration,
-    ) -> Result<(StatusCode, Bytes), String> {
+    ) -> Result<(StatusCode, Bytes), Diagnostic> {
         let request = || self.request(body.clone(), authorization);
         let answer = async {
             let anew = async { self.exchange(self.connect().await?, request()?).await };
@@ -142,10 +143,10 @@ impl Service {
                 biased;
                 Ok(answer) = first => Ok(answer),
                 Ok(answer) = anew => Ok(answer),
-                else => Err("no answer, also on a new connection".to_owned()),
+                else => Err("no response, even after reconnecting".into()),
             }
         };
-        let late = |_| format!("no answer in {} ms", time_limit.as_millis());
+        let late = |_| format!("request timed out after {}ms", time_limit.as_millis());
         timeout(time_limit, answer).await.map_err(late)?
     }
 
@@ -155,12 +156,12 @@ impl Service {
         idle.pop().map(|(connection, _)| connection)
     }
 
-    async fn connect(&self) -> Result<Connection, String> {
+    async fn connect(&self) -> Result<Connection, Diagnostic> {
         let link = primer_dial::open(&self.server, self.tls.as_ref()).await.map_err(|error| match error {
             // The whole sentences are about brokers and the options of `primer pub`.
-            LinkError::Refused { why, .. } | LinkError::Name { why, .. } => why,
-            LinkError::Tls { why, .. } => why.replace("the broker", "the service").replace("--cafile", self.cafile_key),
-            other => other.to_string(),
+            LinkError::Refused { why, .. } | LinkError::Name { why, .. } => why.into(),
+            LinkError::Tls { why, .. } => rename_cafile(why, self.cafile_key),
+            other => other.into(),
         })?;
         Connection::open(link).await
     }
@@ -169,14 +170,14 @@ impl Service {
         &self,
         mut connection: Connection,
         request: Request<Bytes>,
-    ) -> Result<(StatusCode, Bytes), String> {
+    ) -> Result<(StatusCode, Bytes), Diagnostic> {
         let (head, body) = connection.send(request).await?.into_parts();
         let body = read_body(body, DOCUMENT_BYTES_MAX).await?;
         self.idle.lock().push((connection, Instant::now()));
         Ok((head.status, body))
     }
 
-    fn request(&self, body: Option<Bytes>, authorization: Option<&HeaderValue>) -> Result<Request<Bytes>, String> {
+    fn request(&self, body: Option<Bytes>, authorization: Option<&HeaderValue>) -> Result<Request<Bytes>, Diagnostic> {
         let query = self.url.0.query().map_or_else(String::new, |query| format!("?{query}"));
         let mut request = Request::builder()
             .uri(format!("{}{query}", self.url.0.path()))
@@ -188,8 +189,15 @@ impl Service {
         if let Some(value) = authorization {
             request = request.header(AUTHORIZATION, value);
         }
-        request.body(body.unwrap_or_default()).map_err(|error| error.to_string())
+        request.body(body.unwrap_or_default()).context("failed to build HTTP request")
     }
+}
+
+/// Replaces the `--cafile` flag, which `primer_dial` names in its errors, with the setting `key`.
+fn rename_cafile(error: Diagnostic, key: &str) -> Diagnostic {
+    let Diagnostic { message, hint } = error;
+    let hint = hint.map(|hint| hint.replace("--cafile", key));
+    Diagnostic { message: message.replace("`--cafile`", "CA file"), hint }
 }
 
 #[cfg(test)]

@@ -13,14 +13,14 @@ pub(crate) const TABLE: &str = "bans";
 /// Number of leading bytes by which a ban knows a name.
 const WHO_BYTES_MAX: usize = 1_000;
 
-/// Property of a client that a ban names.
+/// Client attribute that a ban matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum BanKind {
-    /// Client identifier.
+    /// Client ID.
     ClientId,
-    /// User name.
+    /// Username.
     Username,
     /// IP address.
     PeerHost,
@@ -38,7 +38,7 @@ impl BanKind {
         match self {
             Self::PeerHost => who.parse().map(|ip: IpAddr| ip.to_canonical().to_string()).or(Err("an IP address")),
             Self::Network => network(who).map(|network| network.to_string()).ok_or("a network such as 10.1.0.0/16"),
-            _ if who.is_empty() => Err("a name that is not empty"),
+            _ if who.is_empty() => Err("a non-empty name"),
             _ => Ok(who.to_owned()),
         }
     }

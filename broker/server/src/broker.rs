@@ -18,6 +18,7 @@ use primer::{
     },
 };
 use primer_core::{commit::Refused, message::Message};
+use primer_diagnostic::{Diagnostic, Hint};
 use primer_mqtt::ReasonCode;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -38,7 +39,7 @@ use crate::{
     housekeeper,
     listener::{
         Acceptor, accept, readiness,
-        set::{self, Entrance, ListenerChange, ListenerError, hint},
+        set::{self, Entrance, ListenerChange, ListenerError, bind_hint},
     },
     loops::Passage,
     options::{DataOptions, ListenerOptions, Options},
@@ -74,7 +75,7 @@ pub enum StartError {
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// The store in the data directory does not open.
-    #[error("cannot open the data directory {}", directory.display())]
+    #[error("failed to open data directory {}", directory.display())]
     Store {
         /// Path of the data directory.
         directory: PathBuf,
@@ -82,7 +83,7 @@ pub enum StartError {
         source: OpenError,
     },
     /// The cluster port cannot be used.
-    #[error("cannot listen on {address} for other nodes of the cluster{}", hint(source))]
+    #[error("failed to bind cluster listener to {address}")]
     Cluster {
         /// Address and port.
         address: SocketAddr,
@@ -93,8 +94,22 @@ pub enum StartError {
     #[error(transparent)]
     Queue(#[from] QueueError),
     /// The system provides no random bytes.
-    #[error("the system gives no random bytes for client identifiers and authentication")]
+    #[error("failed to get random bytes from the operating system")]
     Random,
+}
+
+impl Hint for StartError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Log(error) => error.hint(),
+            Self::Listener(error) => error.hint(),
+            Self::Folder(error) => error.hint(),
+            Self::Store { source, .. } => source.hint(),
+            Self::Cluster { source, .. } => bind_hint(source),
+            Self::Queue(error) => error.hint(),
+            Self::Random => None,
+        }
+    }
 }
 
 /// A running broker. Dropping the handle does not stop the broker: call [`shutdown`](Self::shutdown).
@@ -220,20 +235,19 @@ impl Broker {
     ///
     /// # Errors
     /// The broker was forgotten, has left before this start, or has failed to leave.
-    /// The error is a sentence for the operator.
-    pub async fn removed(&self) -> Result<(), String> {
+    pub async fn removed(&self) -> Result<(), Diagnostic> {
         tokio::select! {
             biased;
             () = self.hub.shutdown.requested() => {}
             why = self.refused_by_cluster() => return Err(why),
         }
         match self.hub.plane.node.cluster() {
-            Some(cluster) if !cluster.has_left() && cluster.peers().len() > 1 => Err(cluster::STILL_MEMBER.to_owned()),
+            Some(cluster) if !cluster.has_left() && cluster.peers().len() > 1 => Err(cluster::still_member()),
             _ => Ok(()),
         }
     }
 
-    async fn refused_by_cluster(&self) -> String {
+    async fn refused_by_cluster(&self) -> Diagnostic {
         let cluster = loop {
             match self.hub.plane.node.cluster() {
                 Some(cluster) => break cluster,
@@ -254,11 +268,11 @@ impl Broker {
         if self.hub.shutdown.is_stopping() {
             return std::future::pending().await; // `leave` is under way
         }
-        format!(
-            "this node was removed from its cluster. To bring it back with its messages, first run `primer cluster \
-             forget --undo {}` at another node. Or empty its data directory, start it, and run `primer cluster join`",
+        Diagnostic::new("this node was removed from the cluster").with_hint(format!(
+            "to rejoin with its messages, run `primer cluster forget --undo {}` on another node; otherwise, start it \
+             with an empty data directory and run `primer cluster join SECRET@HOST`",
             cluster.node()
-        )
+        ))
     }
 
     /// Returns a handle for another frontend of the broker, such as HTTP.
@@ -401,7 +415,7 @@ impl Broker {
             }
         });
         if let Err(error) = closed.await {
-            tracing::error!(%error, "the store was not closed");
+            tracing::error!(%error, "failed to close store");
         }
         cut
     }

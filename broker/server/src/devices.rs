@@ -130,7 +130,9 @@ impl DeviceHost {
     /// Records a refused request of a client, as an incident and in the log.
     pub fn note_refusal(&self, identity: &Identity, why: &dyn Display) {
         self.0.diagnostics.note(&Event::of(Kind::Refusal, identity, CONNECT_REFUSED, why));
-        self.0.stats.denials.tell(self.0.plane.clock.now_ms(), format_args!("request from {}: {why}", identity.peer));
+        self.0.stats.denials.log(self.0.plane.clock.now_ms(), || {
+            identity.span().in_scope(|| tracing::info!(error = %why, "device request rejected"));
+        });
     }
 
     /// Records a change by a client, in the log and in the audit trail.

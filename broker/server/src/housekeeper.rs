@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use primer::internal::frontend::RetainedMessage;
 use primer_core::message::Message;
+use primer_diagnostic::Diagnostic;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
@@ -36,7 +37,7 @@ const TURN_MAX: usize = 1024;
 pub(crate) async fn supervise(hub: Arc<Hub>) {
     while !hub.shutdown.is_stopping() {
         if let Err(error) = primer::internal::system::spawn(run(Arc::clone(&hub))).await {
-            tracing::error!(%error, "the housekeeper ended and is started again");
+            tracing::error!(%error, "housekeeping task failed; restarting it");
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
     }
@@ -128,12 +129,12 @@ fn next_deadline(plane: &Plane, timers: &Timers) -> Option<u64> {
 }
 
 /// Logs when the store has a problem, and when the problem is over.
-fn tell_alarm(hub: &Hub, known: &mut Option<String>) {
-    let alarm = sys::store::alarm(hub);
+fn tell_alarm(hub: &Hub, known: &mut Option<Diagnostic>) {
+    let alarm = sys::store::problems(hub);
     if *known != alarm {
         match &alarm {
-            Some(says) => tracing::error!("The store: {says}"),
-            None => tracing::info!("The store: nothing is wrong any more"),
+            Some(error) => tracing::error!(%error, hint = error.hint.as_deref(), "storage alarm raised"),
+            None => tracing::info!("storage alarm cleared"),
         }
         *known = alarm;
     }

@@ -12,6 +12,7 @@ use primer::internal::{
     frontend::{Lease, WorkerAnswer},
 };
 use primer_core::queue::Verdict;
+use primer_diagnostic::Hint;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{PULL_KEPT_LEASES, PULLS_OPEN_MAX};
@@ -44,14 +45,24 @@ pub(crate) struct PullAnswer {
 #[non_exhaustive]
 pub enum PullError {
     /// Too many pulls wait for answers.
-    #[error("{PULLS_OPEN_MAX} pulls wait for their answers: answer them, or try again when their leases are over")]
+    #[error("too many unacknowledged pull requests (limit {PULLS_OPEN_MAX})")]
     TooMany,
     /// The caller has no lease with this token.
-    #[error("you hold no such message: it was answered, its lease is over, or it went to another worker")]
+    #[error(
+        "lease not found: the message was already acknowledged, its lease expired, or it was redelivered to another \
+         worker"
+    )]
     NoLease,
     /// The node of the pull does not answer. The answer may still arrive there.
-    #[error("the node that served the pull does not answer: the message comes again unless that node returns in time")]
+    #[error("node holding the lease is unreachable; the message will be redelivered unless the node recovers in time")]
     Unreachable,
+}
+
+impl Hint for PullError {
+    fn hint(&self) -> Option<String> {
+        let hint = "acknowledge the pulled messages, or retry after their leases expire";
+        (*self == Self::TooMany).then(|| hint.to_owned())
+    }
 }
 
 /// Parts of a token: `NODE-PULL-PLACE`, each in hexadecimal digits.

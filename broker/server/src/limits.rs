@@ -73,7 +73,7 @@ pub(crate) const ADDRESS_RETRY: Duration = Duration::from_secs(2);
 /// Interval between checks of the TLS files. A change takes effect once two checks in a row find the same files.
 pub(crate) const CERTIFICATE_LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Days before the expiry of a certificate from which the log has a warning every day.
+/// Days before the expiry of a certificate from which an alarm is raised.
 pub(crate) const CERTIFICATE_DAYS_WARNED: i64 = 14;
 
 /// Maximum number of log lines per second about denied requests.
@@ -312,6 +312,11 @@ pub(crate) const CONFLICTS_MAX: usize = 100;
 
 /// Maximum length of a name, a topic or a payload in incidents, samples and traces, in bytes.
 pub(crate) const SHOWN_BYTES_MAX: usize = 200;
+
+/// Truncates a string from a client to [`SHOWN_BYTES_MAX`].
+pub(crate) fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
+}
 
 /// Number of remembered incidents of each kind, and of new incidents of a kind within a second.
 pub(crate) const INCIDENTS_MAX: usize = 1_024;

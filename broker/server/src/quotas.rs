@@ -44,9 +44,9 @@ impl Quotas {
     pub(crate) fn admit(&self, options: &Options, identity: &Identity) -> Result<Option<Permit>, &'static str> {
         match self.enter(options, identity, false) {
             (permit, None) => Ok(permit),
-            (_, Some(QuotaScope::User(_))) => Err("the user has all the connections of its quota"),
-            (_, Some(QuotaScope::Group(_))) => Err("the group has all the connections of its quota"),
-            (_, Some(QuotaScope::Address(_))) => Err("the address has all the connections of its quota"),
+            (_, Some(QuotaScope::User(_))) => Err("connection quota exceeded for this user"),
+            (_, Some(QuotaScope::Group(_))) => Err("connection quota exceeded for this group"),
+            (_, Some(QuotaScope::Address(_))) => Err("connection quota exceeded for this IP address"),
         }
     }
 

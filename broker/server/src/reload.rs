@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use primer_diagnostic::Hint;
+
 use crate::{
     cluster::ClusterOptions,
     listener::Acceptor,
@@ -14,11 +16,9 @@ use crate::{
 pub enum LimitsError {
     /// The broker would have to drop acknowledged messages to get below the new limit of the memory.
     #[error(
-        "the broker uses {} KiB of memory, and might drop messages under a limit of {} KiB; let consumers take their \
-         messages first, or choose a limit of {} KiB or more",
-        used_bytes >> 10,
+        "memory limit of {} KiB is too low for the current usage of {} KiB and could cause message loss",
         limit_bytes >> 10,
-        least_limit(*used_bytes).div_ceil(1 << 10)
+        used_bytes >> 10
     )]
     Memory {
         /// Bytes in use.
@@ -26,6 +26,14 @@ pub enum LimitsError {
         /// The refused limit.
         limit_bytes: usize,
     },
+}
+
+impl Hint for LimitsError {
+    fn hint(&self) -> Option<String> {
+        let Self::Memory { used_bytes, .. } = self;
+        let least_kib = least_limit(*used_bytes).div_ceil(1 << 10);
+        Some(format!("set a limit of at least {least_kib} KiB, or wait for consumers to catch up"))
+    }
 }
 
 /// Returns the lowest limit under which the budget is not short, so that no tenant has to give up messages.

@@ -182,7 +182,7 @@ impl Found {
         }
         storage.store().note(draft);
         if self.left_out > 0 {
-            tracing::error!("{} messages in the store could not be taken in", self.left_out);
+            tracing::error!(count = self.left_out, "failed to restore stored messages; dropping them");
             hub.plane.drops.add(Reason::Damaged, self.left_out);
         }
         for session in &ended {

@@ -9,7 +9,7 @@ use std::{
 use super::{Setting, Shortcuts, setting, text_of, unknown_names};
 use crate::{
     Machine,
-    problem::{Origin, Problems},
+    problem::{Origin, Problems, did_you_mean, hinted},
     schema::{self, Given, Key, VARIABLE_PREFIX, named_keys, variable_of},
 };
 
@@ -37,7 +37,7 @@ pub(super) fn read(
                 if name.contains("__") {
                     problems.fault(&origin, "", unknown_names::variable(name));
                 } else if let Some(meant) = nearly(name) {
-                    problems.fault(&origin, "", format!("there is no such variable; did you mean {meant}?"));
+                    problems.fault(&origin, "", did_you_mean("unknown environment variable", meant));
                 }
                 continue;
             }
@@ -49,7 +49,7 @@ pub(super) fn read(
             (true, Some(secret)) => match secret.trim_end_matches(['\r', '\n']) {
                 "" => {
                     // An empty file may be a secret that is not filled in yet. Ignoring it would leave the broker open.
-                    problems.fault(&origin, &*key_name, format!("{text}: the file is empty"));
+                    problems.fault(&origin, &*key_name, format!("file {text} is empty"));
                     continue;
                 }
                 secret => secret,
@@ -84,16 +84,17 @@ fn shortcut(name: &str, text: &str, origin: &Origin, shortcuts: &mut Shortcuts, 
             Err(_) if text.starts_with("tcp://") => problems.fault(
                 origin,
                 "",
-                format!(
-                    "`{text}` is no port: Kubernetes sets this variable for a service called primer; set \
-                     enableServiceLinks: false in the pod, or rename the service"
+                hinted(
+                    format!("must be a port number, got {text:?}"),
+                    "Kubernetes sets this variable for a service named \"primer\"; set `enableServiceLinks: false` \
+                     in the pod spec, or rename the service",
                 ),
             ),
-            Err(_) => problems.fault(origin, "", format!("`{text}` is no port: a number from 0 to 65535")),
+            Err(_) => problems.fault(origin, "", format!("must be a port number from 0 to 65535, got {text:?}")),
         },
         "PRIMER_BIND" => match text.split(',').map(|text| ip_address(text.trim())).collect() {
             Ok(addresses) => shortcuts.bind = Some((addresses, origin.clone())),
-            Err(says) => problems.fault(origin, "", says),
+            Err(why) => problems.fault(origin, "", format!("{why}, got {text:?}")),
         },
         _ => return false,
     }
@@ -106,9 +107,7 @@ fn shortcut(name: &str, text: &str, origin: &Origin, shortcuts: &mut Shortcuts, 
 /// The text is not an IP address. The message shows the allowed forms.
 pub fn ip_address(text: &str) -> Result<IpAddr, String> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
-    bare.parse().map_err(|_| {
-        format!("`{text}` is no IP address: write 127.0.0.1, ::1 or 0.0.0.0, and set the port with -p (PRIMER_PORT)")
-    })
+    bare.parse().map_err(|_| "must be an IP address without a port (such as 127.0.0.1, ::1 or 0.0.0.0)".to_owned())
 }
 
 /// Returns the intended variable if `name` has `_` in place of `__`, or lacks the table. Ignoring such a mistake could

@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use primer_diagnostic::Diagnostic;
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
@@ -15,7 +16,7 @@ use crate::{
     bridges::{self, BridgeRule},
     logs::{self, LogRule},
     mosquitto,
-    problem::{Origin, Problems, line_of},
+    problem::{Origin, Problems, hinted, line_of},
     queues::{self, QueueRule},
     schema::{self, Given, Transport},
 };
@@ -57,7 +58,10 @@ pub(super) fn queues_of(file: &Path, text: &str, problems: &mut Problems) -> Vec
         if key.get_ref() == "queues" {
             reader.queues(value);
         } else {
-            let says = "a file of queues has `queues` alone: [queues.NAME]; all else is for --config";
+            let says = hinted(
+                "a queues file may only contain [queues.NAME] tables",
+                "move other settings to the `--config` file",
+            );
             reader.fault(key.span(), key.get_ref(), says);
         }
     }
@@ -82,7 +86,10 @@ impl<'a> FileReader<'a> {
         }
         if let Some(line) = mosquitto::first_line_of_one(self.text) {
             let file = self.file.display();
-            let says = format!("this looks like a mosquitto.conf: `primer import {file}` makes a configuration of it");
+            let says = hinted(
+                "this looks like a mosquitto.conf, not a TOML file",
+                format!("convert it with `primer import {file}`"),
+            );
             self.problems.fault(&Origin::file(self.file, line), "", says);
             return None;
         }
@@ -114,7 +121,7 @@ impl<'a> FileReader<'a> {
 
     fn section(&mut self, table: &str, at: &Spanned<std::borrow::Cow<'_, str>>, value: &Spanned<DeValue<'_>>) {
         let Some(values) = value.get_ref().as_table() else {
-            return self.fault(at.span(), table, format!("it is a table: [{table}]"));
+            return self.fault(at.span(), table, format!("must be a table, such as [{table}]"));
         };
         for (key, value) in values {
             let name = key.get_ref().as_ref();
@@ -127,7 +134,7 @@ impl<'a> FileReader<'a> {
 
     fn listeners(&mut self, at: &Spanned<std::borrow::Cow<'_, str>>, value: &Spanned<DeValue<'_>>) {
         let Some(transports) = value.get_ref().as_table() else {
-            return self.fault(at.span(), "listeners", "it is a table: [listeners.tcp.NAME]");
+            return self.fault(at.span(), "listeners", "must be a table, such as [listeners.tcp.NAME]");
         };
         for (key, value) in transports {
             let name = key.get_ref().as_ref();
@@ -136,7 +143,11 @@ impl<'a> FileReader<'a> {
                 continue;
             };
             let Some(listeners) = value.get_ref().as_table() else {
-                self.fault(key.span(), &format!("listeners.{name}"), format!("it is a table: [listeners.{name}.NAME]"));
+                self.fault(
+                    key.span(),
+                    &format!("listeners.{name}"),
+                    format!("must be a table, such as [listeners.{name}.NAME]"),
+                );
                 continue;
             };
             for (key, value) in listeners {
@@ -156,14 +167,15 @@ impl<'a> FileReader<'a> {
         let table = format!("listeners.{kind}.{listener}");
         let Some(values) = value.get_ref().as_table() else {
             let says = if transport.keys().any(|key| key.name == listener) {
-                format!("a listener has a name: write it under [listeners.{kind}.default]")
+                hinted("missing listener name", format!("move the setting under [listeners.{kind}.default]"))
             } else {
-                format!("it is a table: [{table}]")
+                format!("must be a table, such as [{table}]").into()
             };
             return self.fault(at.span(), &table, says);
         };
         if !schema::is_listener_name(listener) {
-            return self.fault(at.span(), &table, "the name of a listener has small letters, digits, - and _ alone");
+            let says = "listener name must be 1 to 64 lowercase letters, digits, `-` or `_`, and must not contain `__`";
+            return self.fault(at.span(), &table, says);
         }
         // An empty table is enough to define a listener.
         let origin = self.origin(at.span().start);
@@ -189,8 +201,8 @@ impl<'a> FileReader<'a> {
 
     fn include(&mut self, at: &Spanned<std::borrow::Cow<'_, str>>, value: &Spanned<DeValue<'_>>) {
         match value.get_ref().as_str() {
-            _ if !self.is_first => self.fault(at.span(), "include", "a file that is included includes no other"),
-            None => self.fault(at.span(), "include", "it is text: \"conf.d/*.toml\""),
+            _ if !self.is_first => self.fault(at.span(), "include", "nested includes are not supported"),
+            None => self.fault(at.span(), "include", "must be a string, such as \"conf.d/*.toml\""),
             Some(pattern) => {
                 let folder = self.file.parent().unwrap_or(Path::new(""));
                 self.layer.include = Some((folder.join(pattern), self.origin(at.span().start)));
@@ -202,7 +214,7 @@ impl<'a> FileReader<'a> {
         self.layer.queues.extend(queues::read(self.file, self.text, value, self.problems));
     }
 
-    fn fault(&mut self, at: Range<usize>, key: &str, says: impl Into<String>) {
+    fn fault(&mut self, at: Range<usize>, key: &str, says: impl Into<Diagnostic>) {
         let origin = self.origin(at.start);
         self.problems.fault(&origin, key, says);
     }

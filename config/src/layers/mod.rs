@@ -128,17 +128,17 @@ fn read_file(file: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut
 /// Returns the files of `FOLDER/*.toml`, sorted by name.
 fn included(pattern: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut Problems) -> Vec<PathBuf> {
     let (Some(folder), Some("*.toml")) = (pattern.parent(), pattern.file_name().and_then(|name| name.to_str())) else {
-        problems.fault(origin, "include", format!("{} is not FOLDER/*.toml, such as conf.d/*.toml", pattern.display()));
+        problems.fault(origin, "include", format!("must have the form DIRECTORY/*.toml, got {}", pattern.display()));
         return Vec::new();
     };
     if machine.look(folder).is_none() {
-        problems.warn(origin, "include", format!("there is no folder {}: nothing is included", folder.display()));
+        problems.warn(origin, "include", format!("directory {} not found; no files included", folder.display()));
         return Vec::new();
     }
     let mut files = match machine.list(folder) {
         Ok(files) => files,
         Err(error) => {
-            problems.fault(origin, "include", format!("{}: {error}", folder.display()));
+            problems.fault(origin, "include", format!("failed to read {}: {error}", folder.display()));
             return Vec::new();
         }
     };
@@ -149,7 +149,7 @@ fn included(pattern: &Path, origin: &Origin, machine: &dyn Machine, problems: &m
     });
     files.sort();
     if files.len() > INCLUDED_FILES_MAX {
-        let says = format!("{} has {} files; {INCLUDED_FILES_MAX} at most", folder.display(), files.len());
+        let says = format!("too many files in {} ({}, limit {INCLUDED_FILES_MAX})", folder.display(), files.len());
         problems.fault(origin, "include", says);
         files.clear();
     }
@@ -159,11 +159,11 @@ fn included(pattern: &Path, origin: &Origin, machine: &dyn Machine, problems: &m
 fn text_of(file: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut Problems) -> Option<String> {
     let text = machine.read(file).and_then(|text| {
         if text.len() as u64 > FILE_BYTES_MAX {
-            return Err(io::Error::other(format!("it has more than {} MiB", FILE_BYTES_MAX >> 20)));
+            return Err(io::Error::other(format!("file is larger than {} MiB", FILE_BYTES_MAX >> 20)));
         }
         Ok(text)
     });
-    text.map_err(|error| problems.fault(origin, "", format!("cannot read {}: {error}", file.display()))).ok()
+    text.map_err(|error| problems.fault(origin, "", format!("failed to read {}: {error}", file.display()))).ok()
 }
 
 /// Reads the command-line options that stand for keys.

@@ -1,97 +1,101 @@
 //! Messages for unknown names, with suggestions.
 
 use primer_core::renamed_settings;
+use primer_diagnostic::Diagnostic;
 
 use crate::{
     mosquitto,
+    problem::{did_you_mean, hinted},
     schema::{Transport, named_keys, section, sections, variable_of},
     suggestion::nearest,
 };
 
 /// Returns the message for an unknown table.
-pub(super) fn table(name: &str) -> String {
+pub(super) fn table(name: &str) -> Diagnostic {
     let known =
         sections().iter().map(|section| section.name).chain(["listeners", "queues", "logs", "bridges", "include"]);
     let of_another = named_keys().find(|(whole, _)| whole.ends_with(&format!(".{name}")));
     match (nearest(name, known), of_another) {
-        (Some(meant), _) => format!("there is no such table; did you mean `{meant}`?"),
-        (None, Some((whole, _))) => format!("there is no such key here; did you mean `{whole}`?"),
+        (Some(meant), _) => did_you_mean("unknown table", meant),
+        (None, Some((whole, _))) => did_you_mean("unknown setting", whole),
         (None, None) => {
             // Options of mosquitto, such as `port`, may correspond to a key of listeners.
             if let Some([first, ..]) = mosquitto::keys_of(name) {
-                return format!("there is no such key here; did you mean `{first}`?");
+                return did_you_mean("unknown setting", first);
             }
             let names: Vec<&str> = sections().iter().map(|section| section.name).collect();
-            format!("there is no such table; there are {}, bridges, logs, listeners and queues", names.join(", "))
+            hinted(
+                "unknown table",
+                format!("valid tables are {}, bridges, logs, listeners and queues", names.join(", ")),
+            )
         }
     }
 }
 
 /// Returns the message for an unknown key of a table.
-pub(super) fn key(table: &str, name: &str) -> String {
+pub(super) fn key(table: &str, name: &str) -> Diagnostic {
     if let Some(new) = renamed_settings::setting(name) {
-        return format!("this key is now called `{new}`");
+        return format!("setting was renamed to `{new}`").into();
     }
     let own = section(table).map_or(&[][..], |section| &section.keys);
     if let Some(meant) = nearest(name, own.iter().map(|key| key.name)) {
-        return format!("there is no such key; did you mean `{table}.{meant}`?");
+        return did_you_mean("unknown setting", format!("{table}.{meant}"));
     }
     let named: Vec<_> = named_keys().map(|(whole, key)| (whole, key.name)).collect();
     let meant = nearest(name, named.iter().map(|(_, last)| *last));
     let whole = meant.and_then(|meant| named.iter().find(|(_, last)| *last == meant));
     match whole {
-        Some((whole, _)) => format!("there is no such key here; did you mean `{whole}`?"),
+        Some((whole, _)) => did_you_mean("unknown setting", whole),
         None => {
             let names: Vec<&str> = own.iter().map(|key| key.name).collect();
-            format!("there is no such key; [{table}] has {}", names.join(", "))
+            hinted("unknown setting", format!("valid settings in [{table}] are {}", names.join(", ")))
         }
     }
 }
 
 /// Returns the message for an unknown key that is given with its tables.
-pub(super) fn full_name(name: &str) -> String {
+pub(super) fn full_name(name: &str) -> Diagnostic {
     match name.split('.').collect::<Vec<_>>()[..] {
         ["listeners", kind, listener, last] => {
             Transport::named(kind).map_or_else(|| transport(kind), |known| listener_key(known, listener, last))
         }
-        ["queues" | "logs" | "bridges", ..] => {
-            "queues, logs and bridges are defined in a file, or by their commands".into()
-        }
+        ["queues" | "logs" | "bridges", ..] => hinted(
+            "queues, logs and bridges cannot be configured with `--set`",
+            "define them in the configuration file, or create them while the broker is running",
+        ),
         [first, last] if section(first).is_some() => key(first, last),
         _ => table(name.split('.').next().unwrap_or_default()),
     }
 }
 
 /// Returns the message for an unknown kind of listener.
-pub(super) fn transport(name: &str) -> String {
+pub(super) fn transport(name: &str) -> Diagnostic {
     match nearest(name, Transport::ALL.iter().map(|transport| transport.name())) {
-        Some(meant) => format!("there are no such listeners; did you mean `listeners.{meant}`?"),
-        None => {
-            "there are no such listeners; there are tcp, ssl (TLS), ws, wss and unix: [listeners.tcp.NAME]".to_owned()
-        }
+        Some(meant) => did_you_mean("unknown listener type", format!("listeners.{meant}")),
+        None => hinted("unknown listener type", "use tcp, ssl (TLS), ws, wss or unix, as in [listeners.tcp.NAME]"),
     }
 }
 
 /// Returns the message for an unknown key of a listener.
-pub(super) fn listener_key(transport: Transport, listener: &str, name: &str) -> String {
+pub(super) fn listener_key(transport: Transport, listener: &str, name: &str) -> Diagnostic {
     let place = |transport: Transport| format!("listeners.{}.{listener}", transport.name());
     if let Some(meant) = nearest(name, transport.keys().map(|key| key.name)) {
-        return format!("there is no such key; did you mean `{}.{meant}`?", place(transport));
+        return did_you_mean("unknown setting", format!("{}.{meant}", place(transport)));
     }
     let encrypted = if transport == Transport::Ws { Transport::Wss } else { Transport::Ssl };
-    for (other, what) in [(encrypted, "TLS"), (Transport::Ws, "WebSocket"), (Transport::Unix, "a Unix socket")] {
+    for (other, what) in [(encrypted, "TLS"), (Transport::Ws, "WebSocket"), (Transport::Unix, "Unix sockets")] {
         if other.keys().any(|key| key.name == name) {
             let own = transport.name();
             let other = place(other);
-            return format!("a listener of `{own}` has no {name}: it is for {what}, [{other}]");
+            return hinted(format!("not supported by {own} listeners"), format!("for {what}, use [{other}]"));
         }
     }
     let names: Vec<&str> = transport.keys().map(|key| key.name).collect();
-    format!("there is no such key; [{}] has {}", place(transport), names.join(", "))
+    hinted("unknown setting", format!("valid settings in [{}] are {}", place(transport), names.join(", ")))
 }
 
 /// Returns the message for an unknown variable.
-pub(super) fn variable(name: &str) -> String {
+pub(super) fn variable(name: &str) -> Diagnostic {
     let known: Vec<String> = named_keys().map(|(whole, _)| variable_of(&whole)).collect();
     let listeners = Transport::ALL.iter().flat_map(|transport| {
         let between = name.strip_prefix("PRIMER_LISTENERS__").and_then(|rest| rest.split("__").nth(1));
@@ -100,8 +104,8 @@ pub(super) fn variable(name: &str) -> String {
     });
     let known: Vec<String> = known.into_iter().chain(listeners).collect();
     match nearest_variable(name, &known) {
-        Some(meant) => format!("there is no such variable; did you mean {meant}?"),
-        None => "there is no such variable; `primer config explain --all` lists all keys".to_owned(),
+        Some(meant) => did_you_mean("unknown environment variable", meant),
+        None => hinted("unknown environment variable", "run `primer config explain --all` to list all settings"),
     }
 }
 

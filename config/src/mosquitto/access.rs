@@ -6,24 +6,31 @@
 use std::{collections::BTreeMap, path::Path};
 
 use primer_access::{Acl, DynamicSecurity, Passwords};
+use primer_diagnostic::Diagnostic;
 
 use super::{
     convert::{boolean, path},
     listener::Listener,
     plugins::Plugin,
     reader::Line,
-    report::Report,
+    report::{Advice, Report},
     writer::Written,
 };
-use crate::{Machine, values::quoted};
+use crate::{Machine, problem::hinted, values::quoted};
 
-const NOBODY: &str = "mosquitto 2 lets nobody in here, because there are no users and allow_anonymous is not true; \
-                      mosquitto 1 let everybody in. The listener is off: add users, or allow_anonymous = true, and \
-                      remove `enabled`";
-const UNCHECKED_NAMES: &str = "the file has rules for user names, and nothing checks the names. Primer gives such \
-                               clients the rules for clients without a name: add a password_file";
-const SHARED_RULES: &str = "the file has rules for `$share/GROUP/FILTER`, and Primer applies such a rule to FILTER in \
-                            any group and without one. The listeners are off: check these rules, and remove `enabled`";
+const NOBODY: Advice = Advice(
+    "listener disabled: it has no users and does not allow anonymous clients, so mosquitto 2 rejects all clients \
+     (mosquitto 1 accepted them)",
+    "add users or set `allow_anonymous = true`, then remove `enabled = false`",
+);
+const UNCHECKED_NAMES: Advice = Advice(
+    "the ACL file has per-user rules, but usernames are not authenticated, so Primer treats all clients as anonymous",
+    "add a `password_file`",
+);
+const SHARED_RULES: Advice = Advice(
+    "listeners disabled: Primer applies rules for `$share/GROUP/FILTER` to every subscription to FILTER, shared or not",
+    "review these rules, then remove `enabled = false`",
+);
 
 /// Users and rules of one listener.
 #[derive(Debug, Default)]
@@ -50,13 +57,13 @@ impl Security {
     pub(super) fn add_file(&mut self, key: &'static str, line: &Line, report: &mut Report) {
         if let Some(first) = self.files.insert(key, line.clone()).filter(|first| first.value != line.value) {
             let says =
-                format!("a listener has one such file, and {} is another: it is off; merge the two", first.value);
-            self.block(line, &says, report);
+                format!("listener disabled: only one `{key}` is supported, but {} is also configured", first.value);
+            self.block(line, hinted(says, "merge the two files"), report);
         }
     }
 
     /// Turns the listener off because of a line.
-    pub(super) fn block(&mut self, line: &Line, says: &str, report: &mut Report) {
+    pub(super) fn block(&mut self, line: &Line, says: impl Into<Diagnostic>, report: &mut Report) {
         report.different(&line.origin, line.key(), says);
         self.is_off = true;
     }
@@ -142,10 +149,11 @@ pub(super) fn convert(
     for ((security, is_general), (_, listener)) in all.iter_mut().zip(is_general).zip(listeners) {
         if !is_general {
             security.own_keys = security.file_keys(report);
-            security.own_keys.push(("own_access", "true".to_owned()));
+            security.own_keys.push(("separate_access", "true".to_owned()));
         }
         if !is_general && !security.hook.is_empty() {
-            let says = "Primer has one hook, and this listener has other settings for it than the first: it is off";
+            let says =
+                "listener disabled: Primer supports only one hook, and an earlier listener configures it differently";
             report.different(&listener.origin(), "listener", says);
             security.is_off = true;
         }
@@ -161,19 +169,20 @@ fn check_file(key: &str, line: &Line, checks_names: bool, machine: &dyn Machine,
     let text = match machine.read(Path::new(&line.value)) {
         Ok(text) if text.len() as u64 > crate::limits::FILE_BYTES_MAX => return, // only its beginning was read
         Ok(text) => text,
-        Err(error) => return report.other(&line.origin, line.key(), format!("the file was not checked: {error}")),
+        Err(error) => return report.other(&line.origin, line.key(), format!("could not check the file: {error}")),
     };
     let fault = match key {
-        "password_file" => Passwords::parse(text.as_bytes()).err().map(|error| error.to_string()),
-        "acl_file" => Acl::parse(text.as_bytes()).err().map(|error| error.to_string()),
-        _ => DynamicSecurity::parse(text.as_bytes()).err().map(|error| error.to_string()),
+        "password_file" => Passwords::parse(text.as_bytes()).err().map(Diagnostic::from),
+        "acl_file" => Acl::parse(text.as_bytes()).err().map(Diagnostic::from),
+        _ => DynamicSecurity::parse(text.as_bytes()).err().map(Diagnostic::from),
     };
     if let Some(fault) = fault {
-        report.different(&line.origin, line.key(), format!("Primer does not start with this file: {fault}"));
+        let hint = fault.hint.as_ref().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
+        report.different(&line.origin, line.key(), format!("Primer will not start with this file: {fault}{hint}"));
     }
     let is_of_2_1 = text.contains("\"changeIndex\"");
     if key == "dynamic_security_file" && !is_of_2_1 && (text.contains("%u") || text.contains("%c")) {
-        let says = "Primer replaces %u and %c in the rules by the client's names, as mosquitto does only from 2.1 on";
+        let says = "Primer expands %u and %c in these rules, which mosquitto does only since version 2.1";
         report.different(&line.origin, line.key(), says);
     }
     let mut rules = text.lines().map(str::trim_start).filter(|rule| key == "acl_file" && !rule.starts_with('#'));

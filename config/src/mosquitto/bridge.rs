@@ -3,6 +3,7 @@
 use std::{path::Path, str::FromStr, time::Duration};
 
 use primer_bridge::{BridgeDefinition, Lazy, Mapping, MqttVersion, Size, Time};
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::Version;
 use serde::Deserialize;
 use serde_json::json;
@@ -11,7 +12,7 @@ use super::{
     options,
     reader::Line,
     report::{
-        Report,
+        Advice, Report,
         ReportSection::{self, Different, Needless, Other},
     },
 };
@@ -22,7 +23,7 @@ const NAME_CHARS_MAX: usize = 60;
 /// Default of `notification_topic`.
 const STATE_TOPIC: &str = "$SYS/broker/connection/%c/state";
 
-const NO_LOGIN: &str = "the bridge needs no login at this broker";
+const NO_LOGIN: &str = "bridges do not log in to the local broker";
 
 /// Options that turn TLS on in mosquitto, beside `bridge_tls_use_os_certs`.
 const TLS_SWITCHES: [&str; 4] = ["bridge_cafile", "bridge_capath", "bridge_psk", "bridge_identity"];
@@ -43,11 +44,11 @@ const NOTED: [(&str, ReportSection, &str); 8] = [
     ("local_clientid", Needless, NO_LOGIN),
     ("local_username", Needless, NO_LOGIN),
     ("local_password", Needless, NO_LOGIN),
-    ("local_cleansession", Other, "the outbox always keeps the messages that wait; `ttl` bounds their age"),
-    ("bridge_ciphers_tls1.3", Other, "all cipher suites of TLS 1.3 are offered"),
-    ("try_private", Needless, "the bridge finds out whether the remote knows bridges"),
-    ("bridge_attempt_unsubscribe", Needless, "the bridge remembers its filters, and ends those that it has no more"),
-    ("bridge_reload_type", Needless, "a reload applies changes at once, and loses no message"),
+    ("local_cleansession", Other, "the outbox always keeps unsent messages; `ttl` limits their age"),
+    ("bridge_ciphers_tls1.3", Other, "all TLS 1.3 cipher suites are always enabled"),
+    ("try_private", Needless, "bridge support on the remote is detected automatically"),
+    ("bridge_attempt_unsubscribe", Needless, "bridges automatically unsubscribe from removed topics"),
+    ("bridge_reload_type", Needless, "a reload applies changes immediately without losing messages"),
 ];
 
 /// Lines of one bridge, and the definition made of them.
@@ -110,13 +111,14 @@ pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, Brid
     for section in lines.chunk_by(|_, next| next.word != "connection") {
         let [begun, lines @ ..] = section else { continue };
         if begun.word != "connection" {
-            report.fault(&begun.origin, begun.key(), "it is an option of bridges, and no `connection` precedes it");
+            report.fault(&begun.origin, begun.key(), "bridge option must follow a `connection` line");
             continue;
         }
         let name = free_name(&begun.value, &Vec::from_iter(all.iter().map(|(name, _)| name.as_str())));
         if name != begun.value {
-            let says = format!("the bridge is named {name}; without remote_clientid, its client id changes too");
-            begun.note(Other, report, &says);
+            let says =
+                format!("bridge renamed to {name:?}; its client ID also changes unless `remote_clientid` is set");
+            begun.note(Other, report, says);
         }
         all.push(Connection { begun, lines, name, definition: BridgeDefinition::default(), report }.convert());
     }
@@ -141,10 +143,10 @@ impl<'c> Connection<'c> {
             let done = match line.word.as_str() {
                 "topic" => self.topic(line).map(|()| topics.push(*line)),
                 word if !has_tls && OF_TLS.contains(&word) => {
-                    line.note(Needless, self.report, "without bridge_cafile or bridge_capath there is no TLS");
+                    line.note(Needless, self.report, "ignored because TLS requires `bridge_cafile` or `bridge_capath`");
                     Ok(())
                 }
-                _ => self.of_session(line, has_tls).and_then(|()| self.of_tls(line)),
+                _ => self.of_session(line, has_tls).and_then(|()| self.of_tls(line)).map_err(Diagnostic::new),
             };
             done.unwrap_or_else(|why| self.report.fault(&line.origin, line.key(), why));
         }
@@ -153,14 +155,17 @@ impl<'c> Connection<'c> {
         // Unlike Primer, mosquitto does not try MQTT 5.0 by itself, and the remote may treat the versions differently.
         self.definition.version.get_or_insert(MqttVersion(Version::V311));
         if let Some(line) = topics.iter().find(|line| mappings(&line.value).is_ok_and(|(out, _)| is_live(out))) {
-            let says = "with QoS 0 only retained messages wait while the bridge is not connected; qos = 1 keeps all";
+            let says = Advice(
+                "at QoS 0, only retained messages are queued while the bridge is disconnected",
+                "set `qos = 1` to queue all messages",
+            );
             line.note(Other, self.report, says);
         }
         if self.switch("cleansession") == Some(true) {
             self.definition.session_expiry = Time(Duration::ZERO);
         }
         if let Some(error) = self.definition.check(&self.name).err().filter(|_| self.report.faults.len() == faults) {
-            self.report.fault(&self.begun.origin, self.begun.key(), format!("{}: {error}", self.name));
+            self.report.fault(&self.begun.origin, self.begun.key(), Diagnostic::from(error).context(&self.name));
         }
         (self.name, self.definition)
     }
@@ -186,7 +191,10 @@ impl<'c> Connection<'c> {
             "remote_username" | "username" => definition.username = Some(value.to_owned()),
             "remote_password" | "password" => {
                 definition.password = Some(value.to_owned());
-                let says = "the primer.toml has the password: keep other users from reading it, or use `password_file`";
+                let says = Advice(
+                    "the password is stored in plain text in primer.toml",
+                    "restrict read access to the file, or use `password_file`",
+                );
                 line.note(Other, self.report, says);
             }
             "cleansession" | "notifications" | "notifications_local_only" => drop(boolean(value)?),
@@ -210,17 +218,20 @@ impl<'c> Connection<'c> {
             }
             "bridge_max_topic_alias" => definition.topic_alias_maximum = number(value)?,
             "bridge_bind_address" => {
-                definition.bind = Some(value.parse().map_err(|_| format!("`{value}` is no IP address"))?);
+                definition.bind = Some(value.parse().map_err(|_| format!("must be an IP address, got {value:?}"))?);
             }
             "bridge_tcp_keepalive" => {
                 let all = tokens(value).map(number::<u32>).collect::<Result<Vec<_>, _>>()?;
-                let [idle, interval, count] = all[..] else { return Err("it is IDLE INTERVAL COUNT".to_owned()) };
+                let [idle, interval, count] = all[..] else {
+                    return Err("must have the form IDLE INTERVAL COUNT".to_owned());
+                };
                 if !has_user_timeout {
-                    definition.dead_after = Some(seconds(idle.saturating_add(interval.saturating_mul(count)).max(1)));
+                    definition.tcp_user_timeout =
+                        Some(seconds(idle.saturating_add(interval.saturating_mul(count)).max(1)));
                 }
             }
             "bridge_tcp_user_timeout" if has_user_timeout => {
-                definition.dead_after = Some(seconds(number::<u32>(value)?.div_ceil(1000).max(1)));
+                definition.tcp_user_timeout = Some(seconds(number::<u32>(value)?.div_ceil(1000).max(1)));
             }
             word => NOTED.iter().filter(|one| one.0 == word).for_each(|one| line.note(one.1, self.report, one.2)),
         }
@@ -233,7 +244,7 @@ impl<'c> Connection<'c> {
         let value = line.value.as_str();
         let mut path = || {
             if Path::new(value).is_relative() {
-                line.note(Other, self.report, "a relative path is taken from the folder of the primer.toml");
+                line.note(Other, self.report, "relative paths are resolved against the directory of primer.toml");
             }
             Some(value.into())
         };
@@ -247,25 +258,28 @@ impl<'c> Connection<'c> {
             "bridge_tls_use_os_certs" => definition.tls_use_os_certs = boolean(value)?,
             "bridge_tls_version" => match value {
                 "tlsv1.2" | "tlsv1.3" => definition.tls_version = Some(value.trim_start_matches("tlsv").to_owned()),
-                "tlsv1" | "tlsv1.1" => line.note(Other, self.report, "TLS 1.2 is the oldest version"),
-                _ => return Err(format!("`{value}` is not tlsv1.2 or tlsv1.3")),
+                "tlsv1" | "tlsv1.1" => line.note(Other, self.report, "TLS 1.2 is the oldest supported version"),
+                _ => return Err(format!("must be tlsv1.2 or tlsv1.3, got {value:?}")),
             },
             "bridge_ciphers" => {
                 let (known, others): (Vec<_>, Vec<_>) = value.split([':', ',', ' ']).partition(|one| is_cipher(one));
                 definition.ciphers = (!known.is_empty()).then(|| known.join(":"));
                 if !others.is_empty() {
-                    let says = format!("left out: {}; TLS 1.2 has ECDHE with AES-GCM or ChaCha20", others.join(":"));
-                    line.note(Other, self.report, &says);
+                    let says = Diagnostic::new(format!("skipped unsupported ciphers: {}", others.join(":")));
+                    line.note(Other, self.report, says.with_hint("for TLS 1.2, use ECDHE with AES-GCM or ChaCha20"));
                 }
             }
             "bridge_identity" | "bridge_psk" => {
                 definition.enabled = false;
-                let says = "TLS by pre-shared keys is not there: the bridge is off; give it certificates";
+                let says = Advice("bridge disabled: TLS-PSK is not supported", "use certificates instead");
                 line.note(Different, self.report, says);
             }
             "bridge_require_ocsp" if boolean(value)? => {
                 definition.enabled = false;
-                let says = "OCSP is not checked: the bridge is off; remove `enabled` to connect without the check";
+                let says = Advice(
+                    "bridge disabled: OCSP is not supported",
+                    "remove `enabled = false` to connect without OCSP checks",
+                );
                 line.note(Different, self.report, says);
             }
             _ => {}
@@ -273,12 +287,12 @@ impl<'c> Connection<'c> {
         Ok(())
     }
 
-    fn topic(&mut self, line: &Line) -> Result<(), String> {
+    fn topic(&mut self, line: &Line) -> Result<(), Diagnostic> {
         let (out, inward) = mappings(&line.value)?;
         let mut alone = BridgeDefinition { out: Vec::from_iter(out), ..BridgeDefinition::default() };
         alone.address.0 = vec!["mqtt://remote".to_owned()];
         alone.inward = Vec::from_iter(inward);
-        alone.check("alone").map_err(|error| error.why)?;
+        alone.check("alone").map_err(|error| Diagnostic { message: error.why, hint: error.hint })?;
         self.definition.out.extend(alone.out);
         self.definition.inward.extend(alone.inward);
         Ok(())
@@ -291,7 +305,7 @@ impl<'c> Connection<'c> {
         for line in self.lines.iter().filter(|line| matches!(&*line.word, "threshold" | "idle_timeout")) {
             match number::<u32>(&line.value) {
                 Err(why) => self.report.fault(&line.origin, line.key(), why),
-                Ok(_) if !is_lazy => line.note(Needless, self.report, "it has no effect without `start_type lazy`"),
+                Ok(_) if !is_lazy => line.note(Needless, self.report, "ignored without `start_type lazy`"),
                 Ok(count) if line.word == "threshold" => lazy.messages = count.max(1) as usize,
                 Ok(time) => lazy.idle = seconds(time.max(1)),
             }
@@ -299,12 +313,14 @@ impl<'c> Connection<'c> {
         let Some(line) = start else { return };
         match line.value.as_str() {
             "automatic" => {}
-            "once" => line.note(Other, self.report, "the bridge connects again after a failure"),
+            "once" => line.note(Other, self.report, "bridges always reconnect after a failure"),
             "lazy" => {
                 self.definition.lazy = Some(lazy);
-                line.note(Other, self.report, "the bridge also connects when a message has waited 5 minutes (`age`)");
+                line.note(Other, self.report, "the bridge also connects once a message is 5 minutes old (`lazy.age`)");
             }
-            other => self.report.fault(&line.origin, line.key(), format!("`{other}` is not automatic, lazy or once")),
+            other => {
+                self.report.fault(&line.origin, line.key(), format!("must be automatic, lazy or once, got {other:?}"));
+            }
         }
     }
 
@@ -329,9 +345,9 @@ fn mappings(value: &str) -> Result<(Option<Mapping>, Option<Mapping>), String> {
     let local = rest.next().unwrap_or_default();
     let remote = rest.next().unwrap_or_default();
     if pattern.is_empty() && (local.is_empty() || remote.is_empty()) {
-        return Err("the pattern \"\" needs a local and a remote prefix".to_owned());
+        return Err("an empty pattern requires both a local and a remote prefix".to_owned());
     } else if !matches!(&*direction, "out" | "in" | "both") {
-        return Err(format!("`{direction}` is not out, in or both"));
+        return Err(format!("direction must be out, in or both, got {direction:?}"));
     }
     let qos = number::<u8>(qos)?;
     let mapping = |from: &str, to: &str| {
@@ -370,13 +386,13 @@ fn boolean(value: &str) -> Result<bool, String> {
     match tokens(value).next().unwrap_or_default().to_ascii_lowercase().as_str() {
         "true" | "1" => Ok(true),
         "false" | "0" => Ok(false),
-        _ => Err(format!("`{value}` is not true or false")),
+        _ => Err(format!("must be true or false, got {value:?}")),
     }
 }
 
 fn number<N: FromStr>(value: &str) -> Result<N, String> {
     let first = tokens(value).next().unwrap_or_default();
-    first.parse().map_err(|_| format!("`{value}` is not a whole number, or is too large"))
+    first.parse().map_err(|_| format!("invalid or out-of-range integer {value:?}"))
 }
 
 fn seconds(seconds: u32) -> Time {

@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::{
     Flags,
     mosquitto::{Imported, ReportSection, Service, import, import_for},
-    testing::FakeMachine,
+    testing::{FakeMachine, problem_lines},
 };
 
 const HEAD: &str = "connection b\naddress h\n";
@@ -106,8 +106,8 @@ fn options_of_the_session_become_keys() {
             ("bridge_max_packet_size 0\nbridge_tcp_user_timeout 0", ""),
             ("bridge_max_topic_alias 0", "topic_alias_maximum = 0"),
             ("bridge_bind_address 192.0.2.1", r#"bind = "192.0.2.1""#),
-            ("bridge_tcp_keepalive 20 5 3", r#"dead_after = "35s""#),
-            ("bridge_tcp_user_timeout 9500\nbridge_tcp_keepalive 20 5 3", r#"dead_after = "10s""#),
+            ("bridge_tcp_keepalive 20 5 3", r#"tcp_user_timeout = "35s""#),
+            ("bridge_tcp_user_timeout 9500\nbridge_tcp_keepalive 20 5 3", r#"tcp_user_timeout = "10s""#),
             ("bridge_tls_use_os_certs true", r#"address = "mqtts://h:1883"; tls_use_os_certs = true"#),
             ("bridge_identity i\nbridge_psk 00ff", r#"enabled = false; address = "mqtts://h:1883""#),
             ("bridge_certfile /c\nbridge_keyfile /k\nbridge_require_ocsp true", ""),
@@ -137,24 +137,24 @@ fn options_of_tls_become_keys() {
 fn options_without_a_key_are_noted_in_their_group() {
     use ReportSection::{Different, Needless, Other};
     for (line, group, says) in [
-        ("local_clientid secret", Needless, "no login"),
-        ("local_username secret", Needless, "no login"),
-        ("local_password secret", Needless, "no login"),
+        ("local_clientid secret", Needless, "do not log in"),
+        ("local_username secret", Needless, "do not log in"),
+        ("local_password secret", Needless, "do not log in"),
         ("remote_password secret", Other, "`password_file`"),
         ("local_cleansession true", Other, "`ttl`"),
-        ("start_type once", Other, "connects again"),
+        ("start_type once", Other, "always reconnect"),
         ("start_type lazy", Other, "5 minutes"),
         ("threshold 5", Needless, "start_type lazy"),
-        ("try_private false", Needless, "finds out"),
-        ("bridge_attempt_unsubscribe false", Needless, "remembers"),
-        ("bridge_reload_type immediate", Needless, "at once"),
-        ("bridge_ciphers_tls1.3 TLS_AES_128_GCM_SHA256", Other, "all cipher suites"),
-        ("bridge_ciphers HIGH", Other, "left out: HIGH"),
+        ("try_private false", Needless, "detected automatically"),
+        ("bridge_attempt_unsubscribe false", Needless, "automatically unsubscribe"),
+        ("bridge_reload_type immediate", Needless, "immediately"),
+        ("bridge_ciphers_tls1.3 TLS_AES_128_GCM_SHA256", Other, "all TLS 1.3 cipher suites"),
+        ("bridge_ciphers HIGH", Other, "unsupported ciphers: HIGH"),
         ("bridge_tls_version tlsv1.1", Other, "oldest"),
         ("bridge_cafile ca.crt", Other, "relative path"),
-        ("bridge_identity secret", Different, "the bridge is off"),
-        ("bridge_psk secret", Different, "the bridge is off"),
-        ("bridge_require_ocsp true", Different, "the bridge is off"),
+        ("bridge_identity secret", Different, "bridge disabled"),
+        ("bridge_psk secret", Different, "bridge disabled"),
+        ("bridge_require_ocsp true", Different, "bridge disabled"),
         ("topic live/#", Other, "qos = 1"),
     ] {
         let imported = imported(&format!("{HEAD}bridge_capath /c\ntopic a/# both 1 l/ r/\n{line}"));
@@ -168,24 +168,27 @@ fn options_without_a_key_are_noted_in_their_group() {
 #[test]
 fn a_wrong_line_is_a_fault() {
     for (text, fault) in [
-        ("topic a/#/b", "3: topic: the filter \"a/#/b\""),
-        ("topic a sideways", "3: topic: `sideways` is not out, in or both"),
-        ("topic a out 3", "3: topic: \"a\": qos is 0, 1 or 2"),
-        ("topic \"\" out 1 a", "3: topic: the pattern \"\" needs"),
-        ("cleansession perhaps", "3: cleansession: `perhaps` is not true or false"),
-        ("keepalive_interval soon", "3: keepalive_interval: `soon` is not a whole number"),
-        ("start_type manual", "3: start_type: `manual` is not automatic, lazy or once"),
-        ("bridge_protocol_version mqttv6", "3: bridge_protocol_version: `mqttv6` is no version"),
-        ("bridge_tcp_keepalive 5", "3: bridge_tcp_keepalive: it is IDLE INTERVAL COUNT"),
+        ("topic a/#/b", "3: topic: invalid topic filter \"a/#/b\""),
+        ("topic a sideways", "3: topic: direction must be out, in or both, got \"sideways\""),
+        ("topic a out 3", "3: topic: \"a\": `qos` must be 0, 1 or 2"),
+        ("topic \"\" out 1 a", "3: topic: an empty pattern requires"),
+        ("cleansession perhaps", "3: cleansession: must be true or false, got \"perhaps\""),
+        ("keepalive_interval soon", "3: keepalive_interval: invalid or out-of-range integer \"soon\""),
+        ("start_type manual", "3: start_type: must be automatic, lazy or once, got \"manual\""),
+        ("bridge_protocol_version mqttv6", "3: bridge_protocol_version: MQTT version must be"),
+        ("bridge_tcp_keepalive 5", "3: bridge_tcp_keepalive: must have the form IDLE INTERVAL COUNT"),
         ("restart_timeout 30 5", "1: connection: b: retry: "),
         ("connection c", "3: connection: c: address: "),
     ] {
         let machine = FakeMachine::default().file("m.conf", &format!("{HEAD}{text}"));
         let faults = import(Path::new("m.conf"), &machine).unwrap_err().to_string();
-        assert!(faults.starts_with(&format!("m.conf:{fault}")) && faults.lines().count() == 1, "{text}\n{faults}");
+        assert!(
+            faults.starts_with(&format!("m.conf:{fault}")) && problem_lines(&faults).len() == 1,
+            "{text}\n{faults}"
+        );
     }
     let faults = import(Path::new("m.conf"), &FakeMachine::default().file("m.conf", "topic #")).unwrap_err();
-    assert!(faults.to_string().contains("no `connection` precedes it"), "{faults}");
+    assert!(faults.to_string().contains("must follow a `connection` line"), "{faults}");
 }
 
 #[test]

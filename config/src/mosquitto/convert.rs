@@ -10,12 +10,12 @@ use super::{
     plugins::{self, Plugin},
     reader::Line,
     report::{
-        Report,
+        Advice, Report,
         ReportSection::{Different, Other},
     },
     writer::Written,
 };
-use crate::{Machine, values::quoted};
+use crate::{Machine, problem::hinted, values::quoted};
 
 /// Allowance for packet contents other than the payload; `message_size_limit` bounds only the payload.
 const BESIDE_PAYLOAD_BYTES: u64 = 64 << 10;
@@ -111,7 +111,7 @@ pub(super) fn convert(file: &Path, lines: &[Line], machine: &dyn Machine, report
             word => match options::reason(word) {
                 Some((group, why)) => line.note(group, report, why),
                 None => {
-                    line.note(Other, report, "it has no effect: it is an option of listeners, and none precedes it");
+                    line.note(Other, report, "ignored because this option must follow a `listener` line");
                 }
             },
         }
@@ -157,8 +157,10 @@ fn owner_of(line: &Line, listeners: &[Listener], report: &mut Report) -> usize {
     let follows_port =
         owner == 0 && listeners[0].lines.iter().any(|one| one.word == "port" && one.file() == line.file());
     if owner + 1 < listeners.len() && !follows_port {
-        let says = "the last listener is in another file, and mosquitto 2.0 does not apply this line to it: move the \
-                    line below its listener";
+        let says = Advice(
+            "mosquitto 2.0 does not apply this option to the preceding listener, which is in a different file",
+            "move the line below its listener",
+        );
         report.different(&line.origin, line.key(), says);
     }
     owner
@@ -195,13 +197,13 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
             written.key("mqtt.receive_maximum", value, line, report);
         }
         "max_queued_messages" | "max_queued_bytes" if is_zero => {
-            line.note(Other, report, "queues are unlimited by default, up to storage.disk_limit and node.memory_limit");
+            line.note(Other, report, "by default, only `storage.disk_limit` and `node.memory_limit` limit queues");
         }
         "max_queued_messages" => {
             line.note(
                 Other,
                 report,
-                "when a queue is full mosquitto drops the newest message, Primer the oldest (sessions.overflow)",
+                "when a queue is full, Primer drops the oldest message instead of the newest (see `sessions.overflow`)",
             );
             written.key("sessions.max_queued_messages", &line.value, line, report);
         }
@@ -216,17 +218,20 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
         "persistent_client_expiration" => match expiry(&line.value) {
             Some(value) => written.key("mqtt.max_session_expiry", &quoted(&value), line, report),
             None => {
-                let says = format!("`{}` is no time: a number and h, d, w, m or y", line.value);
+                let says = format!("must be a number followed by h, d, w, m or y, got {:?}", line.value);
                 report.fault(&line.origin, line.key(), says);
             }
         },
         "allow_zero_length_clientid" if boolean(line, report).as_deref() == Some("false") => {
-            line.note(Different, report, "clients without an identifier are accepted, and get one");
+            line.note(Different, report, "clients with an empty client ID are accepted and assigned one");
         }
         // Dropping this option would admit clients that mosquitto refuses.
         "clientid_prefixes" => {
-            let says = "it keeps clients out, and has no counterpart: use an ACL (%c in a `pattern`) or a rule; remove \
-                        the line from a copy of the file, and import the copy";
+            let says = Advice(
+                "not supported, and ignoring it would admit clients that mosquitto rejects",
+                "import a copy of the file without this line, and restrict client IDs with an ACL (%c in a `pattern`) \
+                 or a rule",
+            );
             report.fault(&line.origin, line.key(), says);
         }
         word => {
@@ -240,10 +245,10 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
 /// Converts a limit of payloads into a limit of packets, unless a limit of packets is already set.
 fn payloads(line: &Line, written: &mut Written, report: &mut Report) {
     let Ok(bytes) = line.value.parse::<u64>() else {
-        return report.fault(&line.origin, line.key(), format!("`{}` is no number of bytes", line.value));
+        return report.fault(&line.origin, line.key(), format!("must be a number of bytes, got {:?}", line.value));
     };
     if bytes > 0 && written.get("mqtt.max_packet_size").is_none() {
-        line.note(Other, report, "it limits payloads; mqtt.max_packet_size limits packets, and is set 64 KiB higher");
+        line.note(Other, report, "converted to `mqtt.max_packet_size`, with 64 KiB added for packet headers");
         let bytes = bytes.saturating_add(BESIDE_PAYLOAD_BYTES).min(268_435_460);
         written.key("mqtt.max_packet_size", &bytes.to_string(), line, report);
     }
@@ -255,7 +260,7 @@ fn storage(file: &Path, global: &[Line], plugins: &[Plugin<'_>], written: &mut W
     let is_on = |line: &&Line| boolean(line, report).as_deref() == Some("true");
     let Some(line) = switch.filter(is_on).or(plugins.iter().find_map(Plugin::storing)) else {
         if let Some(line) = last(&["persistence_location"]).filter(|_| switch.is_none()) {
-            report.other(&line.origin, line.key(), "it has no effect without `persistence true`");
+            report.other(&line.origin, line.key(), "ignored without `persistence true`");
         }
         return;
     };
@@ -265,21 +270,23 @@ fn storage(file: &Path, global: &[Line], plugins: &[Plugin<'_>], written: &mut W
     let directory = if is_its_own { "/var/lib/primer".into() } else { location.join("primer") };
     written.key("storage.directory", &quoted(&directory.to_string_lossy()), line, report);
     if !switch.is_some_and(|switch| std::ptr::eq(switch, line)) {
-        let says = "Primer cannot read this plugin's database. To get a mosquitto.db that it can import, add `persistence \
-                    true` while mosquitto is running, send it SIGHUP, and then stop it";
+        let says = Advice(
+            "Primer cannot read this plugin's database",
+            "to get a mosquitto.db to import, add `persistence true` while mosquitto is running, send it SIGHUP, and \
+             then stop it",
+        );
         return report.different(&line.origin, line.key(), says);
     }
     let database = location.join(last(&["persistence_file"]).map_or("mosquitto.db", |line| line.value.as_str()));
     let has_bridges = global.iter().any(|line| line.word == "connection");
     let option = if has_bridges { format!(" --mosquitto-config {}", file.display()) } else { String::new() };
-    let says = format!(
-        "Primer uses a directory of its own. Stop mosquitto, and take over its sessions and messages with `primer \
-         import {} --data {}{option}`",
+    let hint = format!(
+        "stop mosquitto, then import its sessions and messages with `primer import {} --data {}{option}`",
         database.display(),
         directory.display()
     );
     written.database = Some(database);
-    report.other(&line.origin, line.key(), says);
+    report.other(&line.origin, line.key(), hinted("Primer uses its own data directory", hint));
 }
 
 fn log_level(global: &[Line], written: &mut Written, report: &mut Report) {
@@ -292,7 +299,7 @@ fn log_level(global: &[Line], written: &mut Written, report: &mut Report) {
             "notice" | "information" | "subscribe" | "unsubscribe" => 2,
             "debug" | "all" => 3,
             other => {
-                report.other(&line.origin, line.key(), format!("{other} cannot be selected separately; see log.level"));
+                report.other(&line.origin, line.key(), format!("log type {other:?} has no equivalent in `log.level`"));
                 continue;
             }
         };
@@ -303,11 +310,7 @@ fn log_level(global: &[Line], written: &mut Written, report: &mut Report) {
     let Some((level, line)) = loudest else { return };
     // The messages that people look for in the log have this level.
     let level = if level < 2 && line.value != "none" {
-        line.note(
-            Other,
-            report,
-            "clients that are refused, and where it listens, are logged at level info, so log.level is info",
-        );
+        line.note(Other, report, "`log.level` is set to info so that listen addresses and rejected clients are logged");
         2
     } else {
         level
@@ -320,8 +323,11 @@ fn log_level(global: &[Line], written: &mut Written, report: &mut Report) {
 /// Notes the rights that operators need for commands. An ACL file of mosquitto lacks these rights.
 pub(super) fn note_commands(lines: &[Line], report: &mut Report) {
     if let Some(line) = lines.iter().find(|line| line.word.ends_with("acl_file")) {
-        let says = "`primer queue` and `primer rule` need a right as well: add `user NAME` and `topic write \
-                    $CONTROL/#` to the file, or a [listeners.unix.NAME] with `operators = true` here";
+        let says = Advice(
+            "the ACL file must also grant access to Primer's management commands",
+            "add `user NAME` and `topic write $CONTROL/#` to the ACL file, or add a [listeners.unix.NAME] with \
+             `operators = true`",
+        );
         line.note(Other, report, says);
     }
 }
@@ -337,7 +343,7 @@ fn shared(listeners: &[Listener], word: &str, key: &str, written: &mut Written, 
             report.different(
                 &least.origin,
                 least.key(),
-                format!("{key} is for all listeners, and not for this one alone"),
+                format!("`{key}` applies to all listeners, not just this one"),
             );
         }
     }
@@ -351,14 +357,14 @@ pub(super) fn boolean(line: &Line, report: &mut Report) -> Option<String> {
         "false" | "0" => return Some("false".to_owned()),
         _ => {}
     }
-    report.fault(&line.origin, line.key(), format!("`{}` is not true or false", line.value));
+    report.fault(&line.origin, line.key(), format!("must be true or false, got {:?}", line.value));
     None
 }
 
 /// Returns a path. Mosquitto resolves relative paths against the working directory, Primer against the file's folder.
 pub(super) fn path(line: &Line, report: &mut Report) -> Option<String> {
     if Path::new(&line.value).is_relative() {
-        report.other(&line.origin, line.key(), "a relative path is taken from the folder of the primer.toml");
+        report.other(&line.origin, line.key(), "relative paths are resolved against the directory of primer.toml");
     }
     Some(quoted(&line.value))
 }

@@ -8,12 +8,12 @@ use super::{
     options,
     reader::Line,
     report::{
-        Report,
+        Advice, Report,
         ReportSection::{Different, Needless, Other},
     },
     writer::Written,
 };
-use crate::{Origin, schema::Transport, values::quoted};
+use crate::{Origin, problem::hinted, schema::Transport, values::quoted};
 
 /// Options that make the listener of `port` explicit even if neither `port` nor `bind_address` is set.
 const OF_SAFETY: &[&str] = &[
@@ -111,7 +111,7 @@ impl Listener {
             (ListenAt::Socket(_), Some("websockets"), false) => Transport::Ws,
             (ListenAt::Socket(_), Some("websockets"), true) => Transport::Wss,
             (_, Some(other), _) => {
-                let says = format!("a listener that speaks {other} is not there; the listener is left out");
+                let says = format!("listener skipped: protocol {other:?} is not supported");
                 let origin = protocol.map(|line| line.origin.clone()).unwrap_or_default();
                 return report.different(&origin, "protocol", says);
             }
@@ -150,23 +150,25 @@ impl Listener {
         let (key, value) = match line.word.as_str() {
             "certfile" | "keyfile" | "cafile" | "crlfile" => {
                 if !transport.is_encrypted() {
-                    return line.note(Other, report, "the listener has no certificate and key, and so no TLS");
+                    return line.note(Other, report, "ignored because the listener does not use TLS");
                 }
                 (line.word.as_str(), path(line, report))
             }
             "use_subject_as_username" if self.is_on("use_identity_as_username") => return, // as in mosquitto
             "capath" if !self.is_on("require_certificate") => {
-                return line.note(Needless, report, "no client has to show a certificate");
+                return line.note(Needless, report, "client certificates are not required");
             }
             "require_certificate" | "use_identity_as_username" | "use_subject_as_username" => {
                 if !transport.is_encrypted() {
-                    return line.note(Other, report, "the listener has no certificate and key, and so no TLS");
+                    return line.note(Other, report, "ignored because the listener does not use TLS");
                 }
                 (line.word.as_str(), boolean(line, report))
             }
             "use_username_as_clientid" => ("use_username_as_clientid", boolean(line, report)),
             "tls_version" => match line.value.as_str() {
-                _ if !transport.is_encrypted() => return line.note(Other, report, "the listener has no TLS"),
+                _ if !transport.is_encrypted() => {
+                    return line.note(Other, report, "ignored because the listener does not use TLS");
+                }
                 "tlsv1.3" => ("tls_version", Some(quoted("1.3"))),
                 "tlsv1.2" => ("tls_version", Some(quoted("1.2"))),
                 _ => return line.note(Different, report, "TLS 1.2 is the oldest supported version"),
@@ -181,7 +183,10 @@ impl Listener {
                 line.note(
                     Other,
                     report,
-                    "name your proxies in `proxies`: until then, any client can forge its address",
+                    Advice(
+                        "all addresses are trusted as proxies, so any client can spoof its address",
+                        "restrict `proxies` to the addresses of your proxies",
+                    ),
                 );
                 ("proxies", Some("[\"0.0.0.0/0\", \"::/0\"]".to_owned()))
             }
@@ -229,7 +234,7 @@ impl Listener {
         let origin = line.map(|line| line.origin.clone()).unwrap_or_default();
         let word = line.map_or("listener", Line::key);
         let Ok(number) = port.parse::<u16>() else {
-            report.fault(&origin, word, format!("`{port}` is no port: a number from 0 to 65535"));
+            report.fault(&origin, word, format!("must be a port number from 0 to 65535, got {port:?}"));
             return None;
         };
         let domain = self.get("socket_domain").map(|line| line.value.as_str());
@@ -244,7 +249,10 @@ impl Listener {
             Ok(IpAddr::V6(host)) => Some(ListenAt::Socket(format!("[{host}]:{number}"))),
             Ok(host) => Some(ListenAt::Socket(format!("{host}:{number}"))),
             Err(_) => {
-                let says = format!("`{host}` is no IP address; the listener is left out: give its address");
+                let says = hinted(
+                    format!("listener skipped: {host:?} is not an IP address"),
+                    "replace the hostname with its IP address",
+                );
                 report.different(&origin, word, says);
                 None
             }

@@ -80,7 +80,7 @@ pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>)
     }
     let body = written.to_toml();
     validation::note_faults(&body, machine, &mut report);
-    let mut toml = format!("# Made from {} by `primer import`.\n", file.display());
+    let mut toml = format!("# Generated from {} by `primer import`.\n", file.display());
     let notes = report.into_notes();
     if !notes.is_empty() {
         toml.push_str("#\n");

@@ -1,49 +1,54 @@
 //! Options of mosquitto: the keys that replace them, or the reason why there is no counterpart.
 
+use primer_diagnostic::Diagnostic;
+
 use super::report::ReportSection::{self, Different, Needless, Other};
-use crate::suggestion::nearest;
+use crate::{
+    problem::{did_you_mean, hinted},
+    suggestion::nearest,
+};
 
 /// Group of an option without counterpart, and the reason.
 pub(super) type Reason = (ReportSection, &'static str);
 
-const BRIDGE: Reason = (Other, "a bridge is a table, [bridges.NAME]; see docs/guides/bridges.md, and `primer import`");
-const DATABASE: Reason = (Needless, "Primer writes each message when it comes: there is nothing to be set");
-const PLUGIN: Reason = (Different, "Primer loads no plugins; `primer import` converts the common ones");
-const PSK: Reason = (Different, "TLS by pre-shared keys is not there: use certificates");
-const TLS: Reason = (Other, "TLS has no settings beyond tls_version");
+const BRIDGE: Reason = (Other, "bridges are configured in [bridges.NAME] tables; see docs/guides/bridges.md");
+const DATABASE: Reason = (Needless, "Primer writes each message to disk as it arrives");
+const PLUGIN: Reason = (Different, "Primer does not load plugins, but the importer converts the common ones");
+const PSK: Reason = (Different, "TLS-PSK is not supported; only certificates are");
+const TLS: Reason = (Other, "TLS parameters other than `tls_version` are not configurable");
 const LOG: Reason =
-    (Needless, "the log goes to stderr with the time of each line; the system's journal or the container keeps it");
+    (Needless, "Primer logs to stderr with timestamps, for journald or the container runtime to collect");
 const ALWAYS: Reason = (Needless, "Primer always does this");
 
 /// Options without counterpart.
 const WORDS: &[(&str, Reason)] = &[
-    ("retry_interval", (Needless, "messages are sent again only when the client reconnects, as MQTT requires")),
+    ("retry_interval", (Needless, "messages are resent only when the client reconnects, as MQTT requires")),
     ("listener_auto_id_prefix", (Other, "Primer generates its own client identifiers")),
     ("autosave_interval", DATABASE),
     ("autosave_on_changes", DATABASE),
     ("persistence_file", DATABASE),
-    ("allow_duplicate_messages", (Other, "see mqtt.copy_each_overlap")),
+    ("allow_duplicate_messages", (Other, "see `mqtt.allow_duplicate_messages`")),
     ("allow_zero_length_clientid", ALWAYS),
     ("auto_id_prefix", (Other, "Primer generates its own client identifiers")),
-    ("clientid_prefixes", (Different, "an ACL or a rule can refuse clients")),
+    ("clientid_prefixes", (Different, "use an ACL or a rule to restrict client IDs")),
     ("check_retain_source", ALWAYS),
-    ("retain_expiry_interval", (Different, "the publisher sets the expiry of a retained message")),
+    ("retain_expiry_interval", (Different, "retained messages expire only if the publisher sets an expiry")),
     (
         "upgrade_outgoing_qos",
-        (Different, "messages are delivered at the lower QoS of publish and subscription, as MQTT says"),
+        (Different, "messages are delivered at the lower of the publish and subscription QoS, as MQTT requires"),
     ),
     ("set_tcp_nodelay", ALWAYS),
-    ("max_inflight_bytes", (Other, "bytes in flight have no separate limit; see sessions.max_outbox")),
-    ("max_topic_alias_broker", (Other, "at most 32 aliases, or the client's maximum if lower")),
-    ("accept_protocol_versions", (Needless, "all versions are accepted: MQTT 3.1, 3.1.1 and 5.0")),
-    ("mount_point", (Different, "topics cannot be moved below another")),
-    ("bind_interface", (Different, "network interfaces cannot be selected by name: give the address")),
+    ("max_inflight_bytes", (Other, "there is no separate limit on in-flight bytes; see `sessions.max_outbox`")),
+    ("max_topic_alias_broker", (Other, "Primer uses up to 32 aliases, or the client's maximum if lower")),
+    ("accept_protocol_versions", (Needless, "MQTT 3.1, 3.1.1 and 5.0 are always accepted")),
+    ("mount_point", (Different, "mount points are not supported")),
+    ("bind_interface", (Different, "listeners bind to IP addresses, not interface names")),
     ("http_dir", (Different, "Primer does not serve files")),
     ("websockets_headers_size", (Needless, "request headers have a fixed limit")),
     ("websockets_log_level", LOG),
-    ("websockets_max_packet_size", (Other, "mqtt.max_packet_size applies")),
+    ("websockets_max_packet_size", (Other, "`mqtt.max_packet_size` also applies to WebSocket clients")),
     ("packet_buffer_size", (Needless, "buffers grow as needed")),
-    ("capath", (Different, "a folder of authorities is not read: put them into one file, and name that with `cafile`")),
+    ("capath", (Different, "CA directories are not supported; all CA certificates must be in `cafile`")),
     ("ciphers", TLS),
     ("ciphers_tls1.3", TLS),
     ("dhparamfile", TLS),
@@ -51,19 +56,19 @@ const WORDS: &[(&str, Reason)] = &[
     ("tls_engine_kpass_sha1", TLS),
     ("tls_keyform", TLS),
     ("tls_keylog", TLS),
-    ("disable_client_cert_date_checks", (Different, "expired certificates are always refused")),
+    ("disable_client_cert_date_checks", (Different, "expired certificates are always rejected")),
     ("psk_file", PSK),
     ("psk_hint", PSK),
     ("proxy_protocol_v2_require_tls", (Different, "Primer does not check whether clients use TLS to the proxy")),
-    ("user", (Needless, "the service manager sets the user of the process")),
+    ("user", (Needless, "the service manager chooses which user Primer runs as")),
     ("pid_file", (Needless, "the service manager tracks the process")),
     ("log_facility", LOG),
     ("log_dest", LOG),
     ("log_timestamp", LOG),
     ("log_timestamp_format", LOG),
     ("connection_messages", LOG),
-    ("global_max_clients", (Other, "node.memory_limit limits the sessions")),
-    ("enable_control_api", (Other, "`primer queue` and `primer rule` control a running broker")),
+    ("global_max_clients", (Other, "the number of sessions is limited only by `node.memory_limit`")),
+    ("enable_control_api", (Other, "a running broker is managed with the `primer` command")),
     ("global_plugin", PLUGIN),
     ("plugin", PLUGIN),
     ("plugin_load", PLUGIN),
@@ -211,13 +216,13 @@ pub(super) fn option_of_plugin(word: &str) -> Option<&str> {
 }
 
 /// Returns the message for an option that no version of mosquitto has.
-pub(super) fn unknown(word: &str) -> String {
+pub(super) fn unknown(word: &str) -> Diagnostic {
     let of_bridges = OF_BRIDGES.iter().flat_map(|(begin, ends)| ends.iter().map(move |end| format!("{begin}{end}")));
     let known: Vec<String> =
         TAKEN.iter().map(|(word, _)| *word).chain(WORDS.iter().map(|(word, _)| *word)).map(str::to_owned).collect();
     let known: Vec<String> = known.into_iter().chain(of_bridges).collect();
     match nearest(word, known.iter().map(String::as_str)) {
-        Some(meant) => format!("mosquitto has no such word; did you mean `{meant}`?"),
-        None => "mosquitto has no such word: take the line out".to_owned(),
+        Some(meant) => did_you_mean("unknown mosquitto option", meant),
+        None => hinted("unknown mosquitto option", "remove the line"),
     }
 }

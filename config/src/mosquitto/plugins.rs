@@ -2,13 +2,25 @@
 
 use std::path::Path;
 
-use super::{access::Security, options, reader::Line, report::Report, writer::Written};
-use crate::{Machine, values::quoted};
+use primer_diagnostic::Diagnostic;
 
-const UNKNOWN: &str = "Primer cannot load this plugin, which may keep clients out: its listeners are off. Give them a \
-                       password_file and an acl_file, or a [hook], and remove `enabled`";
-const ASKS_TOPICS: &str = "Primer asks the service about logins, but not about each topic, so clients could use all \
-                           topics: the listeners are off. Write an acl_file, and remove `enabled`";
+use super::{
+    access::Security,
+    options,
+    reader::Line,
+    report::{Advice, Report},
+    writer::Written,
+};
+use crate::{Machine, problem::hinted, values::quoted};
+
+const REPLACE_PLUGIN: &str =
+    "configure a `password_file` and an `acl_file`, or a [hook], then remove `enabled = false`";
+const UNKNOWN: Advice =
+    Advice("listeners disabled: Primer cannot load this plugin, which may restrict access", REPLACE_PLUGIN);
+const ASKS_TOPICS: Advice = Advice(
+    "listeners disabled: Primer uses the HTTP service for authentication only, so clients could access all topics",
+    "add an `acl_file`, then remove `enabled = false`",
+);
 
 /// Plugin with its options.
 #[derive(Debug)]
@@ -32,7 +44,7 @@ pub(super) fn read<'l>(lines: &'l [Line], per_listener: bool, report: &mut Repor
             "plugin_load" => add(Some(Vec::new())),
             "plugin_use" => match plugins.iter_mut().find(|plugin| plugin.name() == Some(&line.value)) {
                 Some(plugin) => plugin.users.get_or_insert_default().push(listener),
-                None => report.fault(&line.origin, line.key(), "no `plugin_load` before this line has that name"),
+                None => report.fault(&line.origin, line.key(), "no earlier `plugin_load` line defines this plugin"),
             },
             word if options::option_of_plugin(word).is_some() => {
                 plugins.last_mut().into_iter().for_each(|plugin| plugin.options.push(line));
@@ -59,14 +71,14 @@ impl Plugin<'_> {
         let mut take = |option: &str, key| match self.option(option) {
             Some(line) => security.add_file(key, line, report),
             None => {
-                security.block(self.line, &format!("plugin_opt_{option} is missing: its listeners are off"), report);
+                security.block(self.line, format!("listeners disabled: `plugin_opt_{option}` is missing"), report);
             }
         };
         match self.library().as_str() {
             "mosquitto_dynamic_security" => {
                 take("config_file", "dynamic_security_file");
-                let says = "Primer reads the plugin's file, also at SIGHUP, but takes no commands of mosquitto_ctrl. A \
-                            shared subscription needs only the rights of its filter";
+                let says = "Primer reads the plugin's file and reloads it on SIGHUP, but does not support \
+                            mosquitto_ctrl; shared subscriptions only need permission for their topic filter";
                 report.other(&self.line.origin, self.line.key(), says);
             }
             "mosquitto_password_file" => take("password_file", "password_file"),
@@ -106,15 +118,16 @@ impl Plugin<'_> {
     fn apply_go_auth(&self, security: &mut Security, machine: &dyn Machine, report: &mut Report) {
         let backends: Vec<&str> = self.value("backends").unwrap_or_default().split(',').map(str::trim).collect();
         if let Some(other) = backends.iter().find(|backend| !["files", "http"].contains(backend)) {
-            let says = format!("the backend `{other}` of go-auth is not there. {UNKNOWN}");
-            return security.block(self.option("backends").unwrap_or(self.line), &says, report);
+            let says =
+                hinted(format!("listeners disabled: go-auth backend {other:?} is not supported"), REPLACE_PLUGIN);
+            return security.block(self.option("backends").unwrap_or(self.line), says, report);
         }
         let usual = [("check_prefix", "false"), ("hasher_salt_encoding", "base64"), ("http_params_mode", "json")];
         for (name, usual) in
             usual.into_iter().chain([("files_hasher_salt_encoding", "base64"), ("http_method", "POST")])
         {
             if let Some(line) = self.option(name).filter(|line| line.value != usual) {
-                security.block(line, &format!("Primer has only `{usual}` here: the listeners are off"), report);
+                security.block(line, format!("listeners disabled: only {usual:?} is supported"), report);
             }
         }
         // A backend without `register` answers all questions.
@@ -129,7 +142,7 @@ impl Plugin<'_> {
         if let Some(line) = file("acl_path").filter(|_| answers("files", "acl")) {
             security.add_file("acl_file", line, report);
             if let Some(why) = go_auth_acl_fault(machine, &line.value) {
-                security.block(line, &format!("{why}. The listeners are off until you remove `enabled`"), report);
+                security.block(line, why.context("listeners disabled"), report);
             }
         }
         if answers("http", "user") {
@@ -138,7 +151,11 @@ impl Plugin<'_> {
         if answers("http", "acl") {
             security.block(self.option("http_aclcheck_uri").unwrap_or(self.line), ASKS_TOPICS, report);
         } else if let Some(line) = self.option("http_superuser_uri").filter(|_| answers("http", "superuser")) {
-            report.different(&line.origin, line.key(), "the service is not asked about superusers: the ACL binds them");
+            report.different(
+                &line.origin,
+                line.key(),
+                "superuser checks are not supported, so the ACL applies to all users",
+            );
         }
     }
 
@@ -154,10 +171,15 @@ impl Plugin<'_> {
 }
 
 /// Returns the reason if an ACL file of go-auth has another meaning in mosquitto's format, with the remedy.
-fn go_auth_acl_fault(machine: &dyn Machine, file: &str) -> Option<String> {
+fn go_auth_acl_fault(machine: &dyn Machine, file: &str) -> Option<Diagnostic> {
     let text = match machine.read(Path::new(file)) {
         Ok(text) => text,
-        Err(error) => return Some(format!("cannot check the file: {error}")),
+        Err(error) => {
+            return Some(hinted(
+                format!("failed to read the ACL file: {error}"),
+                "check the file, then remove `enabled = false`",
+            ));
+        }
     };
     let mut has_user = false;
     for (number, line) in (1..).zip(text.lines()) {
@@ -165,12 +187,16 @@ fn go_auth_acl_fault(machine: &dyn Machine, file: &str) -> Option<String> {
         match (words.next(), words.next()) {
             (Some("user"), _) => has_user = true,
             (Some("topic" | "pattern"), Some("subscribe")) => {
-                return Some(format!(
-                    "line {number} has `subscribe`, which `read` includes in Primer: remove the line"
+                return Some(hinted(
+                    format!("line {number} uses `subscribe`, which is part of `read` in Primer"),
+                    "delete that line, then remove `enabled = false`",
                 ));
             }
             (Some("topic"), _) if !has_user => {
-                return Some(format!("line {number} is for all users, which is `pattern` in Primer: replace `topic`"));
+                return Some(hinted(
+                    format!("line {number} applies to all users, which requires `pattern` in Primer"),
+                    "replace `topic` with `pattern`, then remove `enabled = false`",
+                ));
             }
             _ => {}
         }

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use primer_diagnostic::Diagnostic;
+
 use super::report::{Report, ReportSection};
 use crate::{
     Machine,
@@ -31,7 +33,7 @@ impl Line {
     }
 
     /// Adds a note about the line.
-    pub(super) fn note(&self, group: ReportSection, report: &mut Report, says: &str) {
+    pub(super) fn note(&self, group: ReportSection, report: &mut Report, says: impl Into<Diagnostic>) {
         report.note(group, &self.origin, self.key(), says);
     }
 }
@@ -43,7 +45,7 @@ pub(super) fn read(file: &Path, machine: &dyn Machine, report: &mut Report) -> V
             for file in included(&line, machine, report) {
                 for line in of_file(&file, machine, report) {
                     if line.word == "include_dir" {
-                        report.fault(&line.origin, line.key(), "a file that is included includes no other");
+                        report.fault(&line.origin, line.key(), "nested includes are not supported");
                     } else {
                         lines.push(line);
                     }
@@ -60,11 +62,11 @@ fn of_file(file: &Path, machine: &dyn Machine, report: &mut Report) -> Vec<Line>
     let text = match machine.read(file) {
         Ok(text) if text.len() as u64 <= FILE_BYTES_MAX => text,
         Ok(_) => {
-            report.fault(&Origin::file(file, 0), "", format!("it has more than {} MiB", FILE_BYTES_MAX >> 20));
+            report.fault(&Origin::file(file, 0), "", format!("file is larger than {} MiB", FILE_BYTES_MAX >> 20));
             return Vec::new();
         }
         Err(error) => {
-            report.fault(&Origin::file(file, 0), "", format!("cannot read it: {error}"));
+            report.fault(&Origin::file(file, 0), "", format!("failed to read file: {error}"));
             return Vec::new();
         }
     };
@@ -102,14 +104,14 @@ fn included(line: &Line, machine: &dyn Machine, report: &mut Report) -> Vec<Path
             files.retain(|file| file.extension().is_some_and(|extension| extension == "conf"));
             files.sort_by_cached_key(|file| (file.to_string_lossy().to_ascii_uppercase(), file.clone()));
             if files.len() > INCLUDED_FILES_MAX {
-                let says = format!("it has {} files; {INCLUDED_FILES_MAX} at most", files.len());
+                let says = format!("too many files ({}, limit {INCLUDED_FILES_MAX})", files.len());
                 report.fault(&line.origin, line.key(), says);
                 files.clear();
             }
             files
         }
         Err(error) => {
-            report.fault(&line.origin, line.key(), format!("cannot read {}: {error}", line.value));
+            report.fault(&line.origin, line.key(), format!("failed to read {}: {error}", line.value));
             Vec::new()
         }
     }

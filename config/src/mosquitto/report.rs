@@ -2,7 +2,19 @@
 
 use std::fmt;
 
+use primer_diagnostic::Diagnostic;
+
 use crate::problem::{Origin, Problem};
+
+/// Constant message and hint of a note.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Advice(pub(super) &'static str, pub(super) &'static str);
+
+impl From<Advice> for Diagnostic {
+    fn from(Advice(message, hint): Advice) -> Self {
+        Self::new(message).with_hint(hint)
+    }
+}
 
 /// Group of notes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,9 +35,9 @@ impl ReportSection {
     #[must_use]
     pub const fn head(self) -> &'static str {
         match self {
-            Self::Different => "What behaves differently:",
-            Self::Other => "Good to know:",
-            Self::Needless => "What is not needed:",
+            Self::Different => "Differences from mosquitto:",
+            Self::Other => "Notes:",
+            Self::Needless => "Options that are no longer needed:",
         }
     }
 }
@@ -53,8 +65,8 @@ pub(super) struct Report {
 }
 
 impl Report {
-    pub(super) fn fault(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<String>) {
-        self.faults.push(Problem { origin: origin.clone(), key: key.into(), says: says.into() });
+    pub(super) fn fault(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<Diagnostic>) {
+        self.faults.push(Problem::new(origin.clone(), key, says));
     }
 
     pub(super) fn note(
@@ -62,17 +74,17 @@ impl Report {
         group: ReportSection,
         origin: &Origin,
         key: impl Into<String>,
-        says: impl Into<String>,
+        says: impl Into<Diagnostic>,
     ) {
-        let problem = Problem { origin: origin.clone(), key: key.into(), says: says.into() };
+        let problem = Problem::new(origin.clone(), key, says);
         self.notes.push(Note { group, problem });
     }
 
-    pub(super) fn different(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<String>) {
+    pub(super) fn different(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<Diagnostic>) {
         self.note(ReportSection::Different, origin, key, says);
     }
 
-    pub(super) fn other(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<String>) {
+    pub(super) fn other(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<Diagnostic>) {
         self.note(ReportSection::Other, origin, key, says);
     }
 

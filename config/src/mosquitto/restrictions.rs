@@ -1,26 +1,40 @@
 //! Options that restrict clients and have no counterpart. A listener with such an option is converted, but disabled.
 
-use super::{listener::Listener, report::Report};
+use super::{
+    listener::Listener,
+    report::{Advice, Report},
+};
 use crate::schema::Transport;
 
-const KEYS: &str = "TLS by pre-shared keys is not there: this listener would be in the clear, so it is off; give it \
-                    certificates (certfile, keyfile)";
-const NO_KEY: &str = "there is no keyfile: the listener would be unencrypted, so it is off";
-const NO_CERTIFICATE: &str = "there is no certfile: the listener would be unencrypted, so it is off";
-const NO_AUTHORITIES: &str = "a folder of authorities is not read, and clients could not be told by their \
-                              certificates: the listener is off; put the authorities into one file, and name that \
-                              with `cafile`";
-const NO_TLS: &str = "without a certificate and its key the listener has no TLS, and cannot verify client \
-                      certificates: it is off; set certfile, keyfile and cafile";
-const KEY_FORM: &str = "a key that is no PEM file is not read: the listener is off; give it one with `keyfile`";
-const MOUNT_POINT: &str = "topics cannot be moved below another, and clients would see all: the listener is off; an \
-                           ACL can say what they may";
-const INTERFACE: &str = "interfaces cannot be selected by name, and the listener would be open on all: it is off; set \
-                         `bind` to the address";
-const IPV6: &str = "the listener would also accept IPv4: it is off; set `bind` to its IPv6 addresses";
-const PROXY: &str = "Primer does not check whether clients use TLS to the proxy: the listener is off; remove `enabled` \
-                     if the proxy accepts only TLS";
-const VERSIONS: &str = "Primer accepts all versions of MQTT: the listener is off; remove `enabled` to accept that";
+const KEYS: Advice =
+    Advice("listener disabled: TLS-PSK is not supported", "set `certfile` and `keyfile` to use certificates");
+const NO_KEY: Advice = Advice("listener disabled: TLS requires a private key", "set `keyfile`");
+const NO_CERTIFICATE: Advice = Advice("listener disabled: TLS requires a certificate", "set `certfile`");
+const NO_AUTHORITIES: Advice = Advice(
+    "listener disabled: CA directories are not supported, so client certificates cannot be verified",
+    "combine the CA certificates into one file and set `cafile`",
+);
+const NO_TLS: Advice = Advice(
+    "listener disabled: client certificates cannot be verified without TLS",
+    "set `certfile`, `keyfile` and `cafile`",
+);
+const KEY_FORM: Advice = Advice("listener disabled: only PEM keys are supported", "set `keyfile` to a PEM file");
+const MOUNT_POINT: Advice = Advice(
+    "listener disabled: mount points are not supported, so clients would see all topics",
+    "use an ACL to restrict topics",
+);
+const INTERFACE: Advice = Advice(
+    "listener disabled: binding to an interface by name is not supported",
+    "set `bind` to the interface's IP address",
+);
+const IPV6: Advice =
+    Advice("listener disabled: it would also accept IPv4 connections", "set `bind` to specific IPv6 addresses");
+const PROXY: Advice = Advice(
+    "listener disabled: Primer does not check whether clients use TLS to the proxy",
+    "remove `enabled = false` if the proxy accepts only TLS",
+);
+const VERSIONS: Advice =
+    Advice("listener disabled: MQTT versions cannot be restricted", "remove `enabled = false` to accept all versions");
 
 /// Options that require TLS.
 const OF_CLIENTS: [&str; 3] = ["require_certificate", "use_identity_as_username", "use_subject_as_username"];

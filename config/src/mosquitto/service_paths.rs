@@ -6,7 +6,7 @@ use super::{
     report::{Report, ReportSection::Other},
     writer::Written,
 };
-use crate::{schema::Transport, values::quoted};
+use crate::{problem::hinted, schema::Transport, values::quoted};
 
 /// Keys of listeners that name a file.
 const OF_LISTENERS: [&str; 7] =
@@ -68,8 +68,11 @@ impl Service {
             if let Some((_, value)) = socket {
                 let old = unquoted(value);
                 let new = self.runtime.join(old.file_name().unwrap_or_default());
-                let says =
-                    format!("{} becomes {}: the service can create sockets only there", old.display(), new.display());
+                let says = format!(
+                    "socket moved from {} to {}, in the service's runtime directory",
+                    old.display(),
+                    new.display()
+                );
                 report.different(&crate::Origin::Default, "listener", says);
                 *value = quoted(&new.to_string_lossy());
             }
@@ -78,8 +81,10 @@ impl Service {
             let files = definition.files_mut();
             for (key, file) in files.filter(|(_, file)| !OF_SYSTEM.iter().any(|folder| file.starts_with(folder))) {
                 if key == "capath" {
-                    let says =
-                        format!("{} is not copied for the bridge {name}: let the service read it", file.display());
+                    let says = hinted(
+                        format!("{} was not copied for bridge {name:?}", file.display()),
+                        "make sure that the Primer service can read it",
+                    );
                     report.note(Other, &crate::Origin::Default, "bridge_capath", says);
                 } else {
                     let mut value = quoted(&file.to_string_lossy());

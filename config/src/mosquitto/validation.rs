@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use primer_diagnostic::Diagnostic;
+
 use super::report::Report;
 use crate::{
     FileKind, Flags, Machine, Origin,
@@ -27,7 +29,8 @@ pub(super) fn note_faults(text: &str, machine: &dyn Machine, report: &mut Report
     let is_of_file =
         |key: &str| schema::find(key).is_some_and(|key| matches!(key.form, Form::File | Form::Folder | Form::NewPath));
     for fault in faults.0.into_iter().filter(|fault| !is_of_file(&fault.key)) {
-        report.different(&Origin::Default, fault.key, format!("Primer does not start yet: {}", fault.says));
+        let says = Diagnostic { message: fault.says, hint: fault.hint };
+        report.different(&Origin::Default, fault.key, says.context("Primer will not start until this is fixed"));
     }
 }
 

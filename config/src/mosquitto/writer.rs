@@ -138,7 +138,7 @@ fn is_allowed(name: &str, value: &str, word: &str, origin: &Origin, report: &mut
     let Some(key) = schema::find(name) else { return false };
     let read = match DeValue::parse(value) {
         Ok(value) => key.read(Given::Toml(value.get_ref()), Path::new("")).map(drop),
-        Err(_) => Err(format!("`{value}` is not {}", key.allowed)),
+        Err(_) => Err(key.malformed(&quoted(value))),
     };
     read.map_err(|says| report.fault(origin, word, says)).is_ok()
 }

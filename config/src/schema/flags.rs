@@ -41,7 +41,7 @@ pub(super) static FLAGS: &[Flag] = &[
         key: "log.level",
         long: "verbose",
         short: Some('v'),
-        argument: FlagArgument::Nothing { value: "debug", doc: "Log debug messages." },
+        argument: FlagArgument::Nothing { value: "debug", doc: "Enable debug logging." },
     },
     Flag {
         key: "http.enabled",
@@ -49,7 +49,7 @@ pub(super) static FLAGS: &[Flag] = &[
         short: None,
         argument: FlagArgument::Nothing {
             value: "false",
-            doc: "Run without dashboard, REST API, metrics and health checks.",
+            doc: "Disable the dashboard, REST API, metrics and health checks.",
         },
     },
 ];

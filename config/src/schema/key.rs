@@ -6,6 +6,7 @@ use confique::{
     Config,
     meta::{Field, FieldKind, LeafKind},
 };
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize, de::IntoDeserializer};
 use toml::{Spanned, Table, Value, de::DeValue};
 
@@ -13,7 +14,10 @@ use super::{
     flags::{FLAGS, Flag},
     probe::{self, Form},
 };
-use crate::values::quoted;
+use crate::{
+    problem::hinted,
+    values::{quoted, split_example},
+};
 
 /// Key of the configuration.
 #[derive(Debug)]
@@ -115,23 +119,25 @@ impl Key {
     ///
     /// # Errors
     /// The key does not allow the value. The message names the value and the allowed values.
-    pub fn read(&self, given: Given<'_>, folder: &Path) -> Result<Checked, String> {
+    pub fn read(&self, given: Given<'_>, folder: &Path) -> Result<Checked, Diagnostic> {
         let value = match given {
             Given::Word(word) => self.of_word(word)?,
             Given::Toml(value) => self.of_toml(value)?,
         };
         // An invitation to a cluster, or a URL with a login, may have been pasted into another key.
         let is_misplaced_secret = value.to_string().contains('@');
-        let subject = match given {
-            _ if self.is_secret() || is_misplaced_secret => "what is given".to_owned(),
-            Given::Word(word) => format!("`{word}`"),
-            Given::Toml(_) => describe(&value),
-        };
+        let got = (!self.is_secret() && !is_misplaced_secret).then(|| describe(&value));
         let is_path = matches!(self.form, Form::File | Form::Folder | Form::NewPath);
         if is_path && value.as_str().is_some_and(|path| path.starts_with(['~', '$'])) {
-            return Err(format!("{subject} needs a shell to expand it: write the whole path"));
+            let message = mismatch("must not start with `~` or `$`", got.as_deref()).message;
+            return Err(hinted(message, "write out the full path; `~` and environment variables are not expanded"));
         }
-        self.check(self.normalized(value, folder)).map_err(|predicate| format!("{subject} {predicate}"))
+        self.check(self.normalized(value, folder)).map_err(|requirement| mismatch(&requirement, got.as_deref()))
+    }
+
+    /// Returns the error for a value that does not have the type of the key.
+    pub(crate) fn malformed(&self, got: &str) -> Diagnostic {
+        mismatch(&format!("must be {}", self.allowed), Some(got))
     }
 
     /// Returns the default value, if the key has one.
@@ -146,9 +152,9 @@ impl Key {
         Table::from_iter([(self.parent.to_owned(), table.into())]).into()
     }
 
-    /// Checks a value. The error continues a sentence that begins with the value.
+    /// Checks a value. The error states the requirement, without the value.
     pub(crate) fn check(&self, exact: Value) -> Result<Checked, String> {
-        let malformed = || format!("is not {}", self.allowed);
+        let malformed = || format!("must be {}", self.allowed);
         // serde's own messages for these types speak of Rust.
         let has_own_message = !matches!(self.form, Form::Boolean | Form::Word);
         let layer = (self.round_trip)(self.layer(exact.clone()));
@@ -158,7 +164,7 @@ impl Key {
     }
 
     /// Gives a word the type of the key. A word that does not fit stays a text, which the key then refuses.
-    fn of_word(&self, word: &str) -> Result<Value, String> {
+    fn of_word(&self, word: &str) -> Result<Value, Diagnostic> {
         Ok(match self.form {
             Form::Boolean => match word.to_ascii_lowercase().as_str() {
                 "true" | "yes" | "on" | "1" => true.into(),
@@ -167,7 +173,8 @@ impl Key {
             },
             Form::Integer => word.parse().map_or_else(|_| word.into(), Value::Integer),
             Form::List | Form::Files if is_array(word) => {
-                let array = DeValue::parse(word).map_err(|error| format!("`{word}`: {}", error.message()))?;
+                let array =
+                    DeValue::parse(word).map_err(|error| format!("invalid list {word:?}: {}", error.message()))?;
                 self.of_toml(array.get_ref())?
             }
             Form::List => Vec::from_iter(word.split(',').map(str::trim).filter(|item| !item.is_empty())).into(),
@@ -177,14 +184,14 @@ impl Key {
         })
     }
 
-    fn of_toml(&self, value: &DeValue<'_>) -> Result<Value, String> {
+    fn of_toml(&self, value: &DeValue<'_>) -> Result<Value, Diagnostic> {
         match value {
             // 660 and 0o660 differ for a file mode, and a `Value` has no radix.
             DeValue::Integer(mode) if self.form == Form::Mode && mode.radix() == 8 => {
                 Ok(format!("0{}", mode.as_str()).into())
             }
             _ => Value::deserialize(Spanned::new(0..0, value.clone()).into_deserializer())
-                .map_err(|_| format!("a number of this size is not {}", self.allowed)),
+                .map_err(|_| self.malformed("a number that is too large")),
         }
     }
 
@@ -195,6 +202,15 @@ impl Key {
             (Form::File | Form::Files | Form::Folder | Form::NewPath, paths) => resolved(paths, folder),
             (_, value) => value,
         }
+    }
+}
+
+/// Appends the offending value to a requirement, and turns the requirement's example into a hint.
+fn mismatch(requirement: &str, got: Option<&str>) -> Diagnostic {
+    let (requirement, example) = split_example(requirement);
+    Diagnostic {
+        message: got.map_or_else(|| requirement.to_owned(), |got| format!("{requirement}, got {got}")),
+        hint: example.map(|example| format!("use a value such as {example}")),
     }
 }
 

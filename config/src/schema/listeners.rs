@@ -95,115 +95,115 @@ pub(crate) struct Listener {
     pub(crate) websocket: WebSocket,
 }
 
-/// Keys of all listeners except Unix sockets.
+/// Settings for all listeners except Unix sockets.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Network {
-    /// Listen address with port, or a list of them. `localhost` means 127.0.0.1 and ::1, a port alone means all
-    /// addresses, and port 0 means any free port.
+    /// Address and port to listen on, or a list of them. `localhost` means 127.0.0.1 and ::1. A port by itself means
+    /// all interfaces, and port 0 picks any free port.
     ///
-    /// - Not set: localhost, with port 1883 (tcp), 8883 (ssl), 8083 (ws) or 8084 (wss)
+    /// - Not set: localhost on port 1883 (tcp), 8883 (ssl), 8083 (ws) or 8084 (wss)
     /// - Example: `":1883"`
     pub(crate) bind: Option<Addresses>,
-    /// Proxies that send the client's address in a PROXY header (version 1 or 2). If set, connections from other
-    /// addresses are refused.
+    /// Trusted proxies that send the client's address in a PROXY protocol header (v1 or v2). If set, connections from
+    /// other addresses are rejected.
     #[config(default = [])]
     pub(crate) proxies: Networks,
 }
 
-/// Keys of a Unix socket.
+/// Settings for Unix sockets.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Unix {
-    /// Path of the socket. An existing unused socket is replaced.
+    /// Path of the socket. A stale socket at this path is replaced.
     ///
-    /// - Not set: the listener is refused
+    /// - Not set: none (required)
     /// - Example: `"primer.sock"`
     pub(crate) bind: Option<NewPath>,
-    /// File mode of the socket, as for chmod: determines which local users can connect.
+    /// File mode of the socket, in octal. Controls which local users can connect.
     #[config(default = "0660")]
     pub(crate) mode: Mode,
-    /// Give root and the broker's own user all rights without a password, including `primer queue` and `primer rules`,
-    /// regardless of access.acl_file. Do not use for the socket of a proxy.
+    /// Grant root and the broker's own user full access without a password, including `primer queue` and `primer rule`,
+    /// regardless of `access.acl_file`. Do not enable this on a socket used by a proxy.
     #[config(default = false)]
     pub(crate) operators: bool,
 }
 
-/// Keys of all listeners.
+/// Settings for all listeners.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Common {
     /// Enable the listener.
     #[config(default = true)]
     pub(crate) enabled: bool,
-    /// Maximum number of simultaneous connections per address.
+    /// Maximum number of concurrent connections per listen address.
     ///
-    /// - Not set: as many as mqtt.max_connections
+    /// - Not set: same as `mqtt.max_connections`
     /// - Example: `1000`
     pub(crate) max_connections: Option<Count<1>>,
-    /// Accept clients without a user name on this listener.
+    /// Allow clients to connect to this listener without a username.
     ///
-    /// - Not set: as access.allow_anonymous
+    /// - Not set: same as `access.allow_anonymous`
     /// - Example: `false`
     pub(crate) allow_anonymous: Option<bool>,
-    /// Take no users and no rules from `[access]`, `[jwt]` and `[hook]`, but only from the files of this listener.
-    /// Without such files, the listener is open to all.
+    /// Ignore the users and rules from `[access]`, `[jwt]` and `[hook]`, and use only this listener's own files. If it
+    /// has none, the listener is open to everyone.
     ///
-    /// - Not set: true if the listener has one of the next three files
+    /// - Not set: true if the listener sets `password_file`, `acl_file` or `dynamic_security_file`
     /// - Example: `true`
-    pub(crate) own_access: Option<bool>,
-    /// Password file of this listener.
+    pub(crate) separate_access: Option<bool>,
+    /// Password file for this listener.
     ///
-    /// - Not set: none of its own
+    /// - Not set: none
     /// - Example: `"passwords"`
     pub(crate) password_file: Option<File>,
-    /// ACL file of this listener.
+    /// ACL file for this listener.
     ///
-    /// - Not set: none of its own
+    /// - Not set: none
     /// - Example: `"acl"`
     pub(crate) acl_file: Option<File>,
-    /// Dynamic security file of this listener.
+    /// Dynamic security file for this listener.
     ///
-    /// - Not set: none of its own
+    /// - Not set: none
     /// - Example: `"dynamic-security.json"`
     pub(crate) dynamic_security_file: Option<File>,
-    /// Use the user name as client identifier: users cannot take over sessions of other users, and each user has one
-    /// connection. Clients without a user name are refused.
+    /// Use the username as the client ID. This limits each user to one connection and prevents users from taking over
+    /// each other's sessions. Clients without a username are rejected.
     #[config(default = false)]
     pub(crate) use_username_as_clientid: bool,
 }
 
-/// Keys of `ssl` and `wss`.
+/// Settings for `ssl` and `wss` listeners.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Tls {
-    /// Server certificate, followed by the intermediate certificates (PEM).
+    /// Server certificate, followed by any intermediate certificates (PEM).
     ///
-    /// - Not set: the listener is refused
+    /// - Not set: none (required)
     /// - Example: `"server.crt"`
     pub(crate) certfile: Option<File>,
-    /// Private key of the certificate, not encrypted (PEM).
+    /// Unencrypted private key for the certificate (PEM).
     ///
-    /// - Not set: the listener is refused
+    /// - Not set: none (required)
     /// - Example: `"server.key"`
     pub(crate) keyfile: Option<File>,
-    /// CA certificates that verify client certificates (PEM).
+    /// CA certificates for verifying client certificates (PEM).
     ///
-    /// - Not set: clients are not asked for certificates
+    /// - Not set: client certificates are not requested
     /// - Example: `"ca.crt"`
     pub(crate) cafile: Option<File>,
     /// Certificate revocation lists for client certificates (PEM).
     ///
-    /// - Not set: none is revoked
+    /// - Not set: none
     /// - Example: `"revoked.crl"`
     pub(crate) crlfile: Option<File>,
     /// Require a client certificate.
     #[config(default = false)]
     pub(crate) require_certificate: bool,
-    /// Use the common name of the client certificate as user name, without a password.
+    /// Use the client certificate's common name as the username. No password is required.
     #[config(default = false)]
     pub(crate) use_identity_as_username: bool,
-    /// Use the subject of the client certificate (RFC 4514) as user name, without a password.
+    /// Use the client certificate's subject (RFC 4514) as the username. No password is required.
     #[config(default = false)]
     pub(crate) use_subject_as_username: bool,
     /// Minimum TLS version.
@@ -216,15 +216,15 @@ pub(crate) struct Tls {
     pub(crate) certificates: Option<Certificates>,
 }
 
-/// Keys of `ws` and `wss`.
+/// Settings for `ws` and `wss` listeners.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct WebSocket {
-    /// Path of the WebSocket endpoint; "*" for any path.
+    /// Path of the WebSocket endpoint, or "*" to accept any path.
     #[config(default = "/mqtt")]
     pub(crate) path: UrlPath,
-    /// Allowed origins of web pages; empty for any. Clients without an Origin header are not browsers, and are
-    /// accepted.
+    /// Origins that browsers may connect from. An empty list allows any origin. Clients that send no Origin header are
+    /// always accepted.
     #[config(default = [])]
     pub(crate) origins: Origins,
 }

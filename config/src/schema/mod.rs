@@ -124,7 +124,7 @@ mod tests {
                     let value = toml::de::DeValue::parse(example).unwrap_or_else(|why| panic!("{name}: {why}"));
                     let read = key.read(Given::Toml(value.get_ref()), "".as_ref());
                     if matches!(&*name, "cluster.join" | "cluster.secret") {
-                        assert!(read.unwrap_err().contains("published example"), "{name}");
+                        assert!(read.unwrap_err().message.contains("example from the documentation"), "{name}");
                     } else {
                         read.unwrap_or_else(|why| panic!("{name}: {why}"));
                     }

@@ -62,33 +62,34 @@ pub(crate) struct Tables {
     pub(crate) sys: Sys,
 }
 
-/// General settings of the broker.
+/// General broker settings.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Node {
-    /// Name of the node, in `$SYS/brokers/NAME/...` and in its cluster.
+    /// Node name, used in `$SYS/brokers/NAME/...` topics and to identify the node in a cluster.
     ///
     /// - Needs a restart.
     #[config(default = "primer", env = "PRIMER_NODE")]
     pub(crate) name: TopicLevel,
-    /// Maximum memory for queues, buffers and stores; above it, new messages and sessions are refused.
+    /// Memory limit for queues, buffers and stores. New messages and sessions are rejected above this limit.
     ///
-    /// - Not set: half of what the machine or its container has, at most 1G on a 32-bit system
+    /// - Not set: half of the machine's or container's memory, up to 1G on 32-bit systems
     /// - Example: `"2G"`
     pub(crate) memory_limit: Option<Size<{ 1 << 20 }>>,
-    /// Maximum duration of a graceful stop.
+    /// Maximum time to wait for a graceful shutdown.
     #[config(default = "5s")]
     pub(crate) drain_timeout: Time<0, DAY>,
 }
 
-/// Log on stderr.
+/// Logging. The log is written to stderr.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Log {
-    /// Log level; the variable PRIMER_LOG sets levels per module, such as `info,primer_broker=debug`.
+    /// Log level. To set levels per module, use the PRIMER_LOG environment variable, such as
+    /// `info,primer_broker=debug`.
     #[config(default = "info")]
     pub(crate) level: LogLevel,
-    /// Log format: text lines, or one JSON object per line.
+    /// Log format: plain text, or one JSON object per line.
     ///
     /// - Needs a restart.
     #[config(default = "text")]
@@ -126,46 +127,46 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// Authentication and authorization of clients.
+/// Client authentication and authorization.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Access {
-    /// Accept clients without a user name.
+    /// Allow clients to connect without a username.
     ///
-    /// - Not set: false with a password file, users, tokens or a hook, else true
+    /// - Not set: false if a password file, users, JWT or a hook is configured, otherwise true
     /// - Example: `false`
     pub(crate) allow_anonymous: Option<bool>,
-    /// File with users and password hashes, in the format of mosquitto_passwd: one line NAME:HASH per user.
+    /// Password file in mosquitto_passwd format, with one NAME:HASH line per user.
     ///
     /// - Not set: none
     /// - Example: `"passwords"`
     pub(crate) password_file: Option<File>,
-    /// File with the topics to which each user may publish and subscribe, in the format of mosquitto.
+    /// ACL file in mosquitto format, listing the topics that each user may publish and subscribe to.
     ///
-    /// - Not set: none: only the rules of `primer acl` apply, if they are on
+    /// - Not set: only the rules added with `primer acl` apply, if enabled
     /// - Example: `"acl"`
     pub(crate) acl_file: Option<File>,
-    /// File with users, groups and roles, in the format of mosquitto's dynamic security plugin.
+    /// File of users, groups and roles, in the format of mosquitto's dynamic security plugin.
     ///
     /// - Not set: none
     /// - Example: `"dynamic-security.json"`
     pub(crate) dynamic_security_file: Option<File>,
-    /// Apply the rules about topics to the bridges of this broker, as the users bridge/NAME. mosquitto does not.
+    /// Apply ACL rules to this broker's bridges, which act as the user bridge/NAME. mosquitto exempts its bridges.
     #[config(default = true)]
     pub(crate) restrict_bridges: bool,
-    /// Users with plain-text passwords, "NAME:PASSWORD", for small installations; by password or SCRAM-SHA-256.
+    /// Users with plaintext passwords, as "NAME:PASSWORD", for small installations. They can log in with a password or
+    /// with SCRAM-SHA-256.
     #[config(default = [], env = "PRIMER_USER")]
     pub(crate) users: Users,
-    /// Allow any user to resume a session by its client identifier. If false, a session belongs to its user as long as
-    /// the user exists, and other users are refused (0x85).
+    /// Allow any user to resume a session by its client ID. If false, a session belongs to its user for as long as that
+    /// user exists, and other users are rejected (0x85).
     #[config(default = false)]
     pub(crate) share_sessions: bool,
-    /// Response to an unauthorized publish of an MQTT 3.1 or 3.1.1 client: close the connection, or acknowledge and
-    /// drop the message, as mosquitto does. MQTT 5.0 clients always receive a reason code.
+    /// What to do when an MQTT 3.1 or 3.1.1 client publishes without permission: close the connection, or acknowledge
+    /// and drop the message as mosquitto does. MQTT 5.0 clients always receive a reason code.
     #[config(default = "disconnect")]
     pub(crate) denied_publish: DeniedPublish,
-    /// Send MQTT 5.0 clients the reason code Not authorized (0x87) for denied requests, instead of Unspecified error
-    /// (0x80).
+    /// Report denied requests to MQTT 5.0 clients as Not authorized (0x87) instead of Unspecified error (0x80).
     #[config(default = true)]
     pub(crate) reveal_denials: bool,
 }
@@ -178,34 +179,34 @@ pub(crate) enum DeniedPublish {
     Drop,
 }
 
-/// Protocol settings and limits for clients.
+/// MQTT protocol settings and client limits.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Mqtt {
-    /// Maximum size of a packet from a client.
+    /// Maximum size of a packet received from a client.
     #[config(default = "16M")]
     pub(crate) max_packet_size: Size<16, 268_435_460>,
-    /// Maximum number of unacknowledged QoS 1 and 2 publishes from one client (Receive Maximum).
+    /// Maximum number of unacknowledged QoS 1 and 2 messages from each client (Receive Maximum).
     #[config(default = 65_535)]
     pub(crate) receive_maximum: Count<1, 65_535>,
-    /// Maximum number of unacknowledged QoS 1 and 2 publishes to one client.
+    /// Maximum number of unacknowledged QoS 1 and 2 messages sent to each client.
     #[config(default = 512)]
     pub(crate) max_inflight: Count<1, 65_535>,
     /// Maximum number of topic aliases per client (Topic Alias Maximum).
     #[config(default = 32)]
     pub(crate) topic_alias_maximum: Count<0, 65_535>,
-    /// Maximum keep alive, sent to MQTT 5.0 clients (Server Keep Alive); clients that ignore it are disconnected. 0 for
-    /// no maximum. Clients with keep alive 0 are not affected.
+    /// Maximum keep alive, sent to MQTT 5.0 clients as Server Keep Alive. Clients that ignore it are disconnected. 0
+    /// means no limit. Clients with a keep alive of 0 are not affected.
     ///
-    /// - Not set: the keep alive of each client applies
+    /// - Not set: each client's own keep alive applies
     /// - Example: `"5m"`
     pub(crate) max_keep_alive: Option<Seconds<0, { 65_535 * SECOND }>>,
     /// Maximum session expiry interval.
     ///
-    /// - Not set: no maximum
+    /// - Not set: no limit
     /// - Example: `"7d"`
     pub(crate) max_session_expiry: Option<Seconds<0, { (U32_MAX - 1) * SECOND }>>,
-    /// The highest QoS that clients may publish with.
+    /// Maximum QoS that clients may publish with.
     #[config(default = 2)]
     pub(crate) max_qos: Count<0, 2>,
     /// Support retained messages (Retain Available).
@@ -216,62 +217,63 @@ pub(crate) struct Mqtt {
     /// - Not set: none
     /// - Example: `"answers/"`
     pub(crate) response_information: Option<Text>,
-    /// Timeout for the CONNECT packet of a new connection.
+    /// Time to wait for the CONNECT packet on a new connection.
     #[config(default = "10s")]
     pub(crate) connect_timeout: Time<SECOND, DAY>,
-    /// Deliver one copy per matching subscription instead of one copy per client.
+    /// Deliver one copy of a message per matching subscription instead of one per client.
     #[config(default = false)]
-    pub(crate) copy_each_overlap: bool,
-    /// As in EMQX, queues and logs deliver under the original topics, and $queue/FILTER is a shared subscription.
+    pub(crate) allow_duplicate_messages: bool,
+    /// Enable EMQX compatibility: queues and logs deliver messages under their original topics, and $queue/FILTER is a
+    /// shared subscription.
     ///
     /// - Needs a restart.
     #[config(default = false)]
     pub(crate) emqx_queues: bool,
-    /// Maximum number of simultaneous connections.
+    /// Maximum number of concurrent connections.
     #[config(default = 1_000_000)]
     pub(crate) max_connections: Count<1>,
-    /// Maximum number of new connections per second; 0 for no limit.
+    /// Maximum number of new connections per second. 0 means no limit.
     #[config(default = 0)]
     pub(crate) max_connection_rate: Count<0, U32_MAX>,
-    /// Maximum number of publishes per second and connection; above it, reading is throttled. 0 for no limit.
+    /// Maximum number of messages per second from each connection. Faster clients are throttled. 0 means no limit.
     #[config(default = 0)]
     pub(crate) max_publish_rate: Count<0, U32_MAX>,
-    /// Maximum number of bytes per second and connection; above it, reading is throttled. 0 for no limit.
+    /// Maximum number of bytes per second from each connection. Faster clients are throttled. 0 means no limit.
     #[config(default = 0)]
     pub(crate) max_byte_rate: Size<0, U32_MAX>,
 }
 
-/// Queues of sessions.
+/// Session queues.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Sessions {
     /// Maximum number of queued messages per session.
     ///
-    /// - Not set: only the disk limit applies, or the memory limit without a data directory
+    /// - Not set: limited only by the disk limit, or by the memory limit if there is no data directory
     /// - Example: `100000`
     pub(crate) max_queued_messages: Option<Count<1>>,
-    /// Maximum size of the queue of a session.
+    /// Maximum total size of the queued messages per session.
     ///
-    /// - Not set: no limit, but 2G on a 32-bit processor
+    /// - Not set: no limit (2G on 32-bit systems)
     /// - Example: `"256M"`
     pub(crate) max_queued_bytes: Option<Size<ROOM_BYTES_MIN>>,
-    /// Policy for full session queues: drop the oldest message, move new messages to the queue `$dead/sessions`, or
-    /// reject them (0x97 for MQTT 5.0 publishers; older publishers are disconnected).
+    /// What to do when a session queue is full: drop the oldest message, move new messages to the `$dead/sessions`
+    /// queue, or reject them (MQTT 5.0 publishers receive 0x97; older ones are disconnected).
     #[config(default = "drop_oldest")]
     pub(crate) overflow: Overflow,
     /// Queue QoS 0 messages for disconnected sessions.
     #[config(default = false)]
     pub(crate) queue_qos0: bool,
-    /// Maximum size of the output buffer of a connection.
+    /// Maximum size of each connection's output buffer.
     #[config(default = "16M")]
     pub(crate) max_outbox: Size<ROOM_BYTES_MIN>,
     /// Disconnect slow consumers instead of dropping their QoS 0 messages.
     #[config(default = false)]
     pub(crate) disconnect_slow_consumers: bool,
-    /// Distribution of messages in shared subscriptions: in turn, members with free credit first; or all messages of a
-    /// publisher to the same member.
+    /// How shared subscriptions distribute messages: round robin, preferring members that have spare capacity, or
+    /// sticky, which sends all messages from a publisher to the same member.
     #[config(default = "round_robin")]
-    pub(crate) share: Share,
+    pub(crate) share_strategy: Share,
 }
 
 /// Policy for a message that arrives at a full session queue.
@@ -291,53 +293,53 @@ pub(crate) enum Share {
     Sticky,
 }
 
-/// Persistent storage. Without a directory, all data is in memory only.
+/// Persistent storage. Without a data directory, all data is kept in memory only.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Storage {
-    /// Data directory for sessions, their messages, and retained and delayed messages, which survive restarts and power
-    /// failures.
+    /// Data directory. Sessions, queued messages, retained messages and delayed messages are stored here and survive
+    /// restarts and power failures.
     ///
-    /// - Not set: all data is in memory, and is lost at exit
+    /// - Not set: data is kept in memory and lost on exit
     /// - Example: `"data"`
     /// - Needs a restart.
     #[config(env = "PRIMER_DATA")]
     pub(crate) directory: Option<NewPath>,
-    /// Acknowledgement of publishes that are stored: before the write to disk (background), after a sync shared with
-    /// other messages (batch), or after a separate sync for each message (each).
+    /// When to acknowledge a stored message: before it is written to disk (background), after an fsync shared with
+    /// other messages (batch), or after its own fsync (each).
     #[config(default = "batch", env = "PRIMER_SYNC")]
     pub(crate) sync: SyncPoint,
     /// Maximum size of the data directory.
     ///
-    /// - Not set: 4G, or half of what is free without it if that is less
+    /// - Not set: 4G or half of the available disk space, whichever is less
     /// - Example: `"8G"`
     /// - Needs a restart.
     #[config(env = "PRIMER_DISK_LIMIT")]
     pub(crate) disk_limit: Option<Size<BUDGET_BYTES_MIN>>,
-    /// Longest time until data that nobody waits for is synced, and so the most that a power cut loses of it: messages
-    /// at QoS 0 and the acknowledgements of consumers.
+    /// Maximum delay before syncing data that no client is waiting for, such as QoS 0 messages and consumer
+    /// acknowledgements. A power failure can lose up to this much of that data.
     #[config(default = "5s")]
     pub(crate) sync_interval: Time<10, HOUR>,
-    /// Longest wait for subscribers that have been answering within this time. Their acknowledgements then replace the
-    /// write. A longer time spares the card if subscribers are far away, and delays PUBACKs by as much.
+    /// How long to wait for responsive subscribers to acknowledge a message, which avoids writing it to disk. A longer
+    /// wait reduces flash wear when subscribers have high latency, but can delay PUBACKs by the same amount.
     #[config(default = "20ms")]
     pub(crate) delivery_wait: Time<0, { 10 * SECOND }>,
-    /// Delay of a sync with fewer than ten messages; spares a flash card, but delays the acknowledgements of publishers
-    /// that do not wait for them.
+    /// How long to delay an fsync while fewer than 10 messages are pending. Reduces flash wear, but delays
+    /// acknowledgements to publishers that do not wait for them.
     #[config(default = "0s")]
-    pub(crate) gather: Time<0, { 10 * SECOND }>,
-    /// Bytes that the store should write per day. From three quarters of that pace on, the store gathers the messages
-    /// of sensors for 150 ms, and raises an alarm if that is not enough; 0 for no budget.
+    pub(crate) commit_delay: Time<0, { 10 * SECOND }>,
+    /// Target for the number of bytes written to disk per day. Above 75% of this rate, the broker batches sensor
+    /// messages for 150 ms, and raises an alarm if that is not enough. 0 disables the budget.
     #[config(default = "3G")]
     pub(crate) daily_write_budget: Size<0>,
-    /// Topics whose publishes are acknowledged before the write to disk; overrides `sync`. If several lists match, the
-    /// strictest applies. Queues have their own `sync`.
+    /// Topic filters for messages that are acknowledged before they are written to disk, overriding `sync`. If a topic
+    /// matches several lists, the strictest applies. Queues have their own `sync` setting.
     #[config(default = [])]
     pub(crate) topics_background: Filters,
-    /// Topics whose publishes are acknowledged after a sync shared with other messages; overrides `sync`.
+    /// Topic filters for messages that are acknowledged after an fsync shared with other messages, overriding `sync`.
     #[config(default = [])]
     pub(crate) topics_batch: Filters,
-    /// Topics whose publishes are acknowledged after a separate sync for each message; overrides `sync`.
+    /// Topic filters for messages that are acknowledged after their own fsync, overriding `sync`.
     #[config(default = [])]
     pub(crate) topics_each: Filters,
 }
@@ -351,120 +353,122 @@ pub(crate) enum SyncPoint {
     Each,
 }
 
-/// Mapping rules, see docs/guides/rules.md.
+/// Mapping rules. See docs/guides/rules.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Rules {
-    /// Directory of mapping rules: *.rhai files, reloaded when they change, and *.csv and *.json tables for `lookup`.
+    /// Directory containing mapping rules (*.rhai, reloaded automatically) and `lookup` tables (*.csv and *.json).
     ///
     /// - Not set: no rules
     /// - Example: `"rules"`
     /// - Needs a restart.
     #[config(env = "PRIMER_RULES")]
     pub(crate) directory: Option<Folder>,
-    /// Maximum processor time of a rule for one message.
+    /// Maximum CPU time that a rule may use per message.
     ///
     /// - Needs a restart.
     #[config(default = "1s")]
     pub(crate) timeout: Time<1, { 60 * SECOND }>,
-    /// Maximum processor time of a rule of stage `ingress` for one message. Other clients may wait that long.
+    /// Maximum CPU time that an `ingress` rule may use per message. Other clients may be blocked for this long.
     ///
     /// - Needs a restart.
     #[config(default = "20ms")]
     pub(crate) ingress_timeout: Time<1, { 60 * SECOND }>,
-    /// Maximum memory of a rule for one message: of its variables, and again of its payloads and outputs.
+    /// Maximum memory that a rule may use per message. The limit applies separately to its variables and to its
+    /// payloads and outputs.
     ///
     /// - Needs a restart.
     #[config(default = "32M")]
     pub(crate) memory_limit: Size<{ 1 << 20 }, { 1 << 30 }>,
 }
 
-/// Cluster with other brokers, see docs/guides/clusters.md. The same lines work on all of them.
+/// Clustering. All nodes can use the same settings. See docs/guides/clusters.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Cluster {
-    /// Secret and addresses of a cluster in one text, as `primer cluster create` prints it.
+    /// Cluster secret and node addresses in a single string, as printed by `primer cluster create`.
     ///
-    /// - Not set: `secret` and `seeds` apply
+    /// - Not set: `secret` and `seeds` are used
     /// - Example: `"a-long-random-secret@10.0.0.5"`
     /// - Needs a restart.
     #[config(env = "PRIMER_JOIN")]
     pub(crate) join: Option<Join>,
-    /// Secret that all nodes of the cluster share.
+    /// Secret shared by all nodes in the cluster.
     ///
-    /// - Not set: the broker is alone
+    /// - Not set: the broker runs standalone
     /// - Example: `"a-long-random-secret"`
     /// - Needs a restart.
     pub(crate) secret: Option<ClusterSecret>,
-    /// Names or addresses of nodes. One node that answers is enough, and the list may contain this node.
+    /// Hostnames or addresses of cluster nodes. Only one needs to be reachable, and the list may include this node.
     ///
     /// - Needs a restart.
     #[config(default = [])]
     pub(crate) seeds: Hosts,
-    /// Address for connections from other nodes.
+    /// Address to listen on for connections from other nodes.
     ///
     /// - Needs a restart.
     #[config(default = ":7883")]
     pub(crate) bind: Addresses,
-    /// Addresses at which other nodes reach this one, one for each network, in the order in which they are tried.
+    /// Addresses that other nodes use to reach this node, one per network. They are tried in order.
     ///
-    /// - Not set: the addresses of the connections to other nodes
+    /// - Not set: detected from the connections to other nodes
     /// - Example: `["10.0.0.5", "gate-1.example"]`
     /// - Needs a restart.
     pub(crate) advertise: Option<Hosts>,
-    /// Site of the node. Copies go to another site if there is one.
+    /// Zone or site of this node. Copies are placed in a different zone when possible.
     ///
     /// - Not set: none
     /// - Example: `"hall-2"`
     /// - Needs a restart.
     pub(crate) zone: Option<TopicLevel>,
-    /// Number of nodes that hold a session or a queue, and have a message before its acknowledgement.
+    /// Number of nodes that store each session or queue. A message is acknowledged once this many nodes have it.
     ///
     /// - Needs a restart.
     #[config(default = 2)]
     pub(crate) copies: Count<1, 7>,
-    /// Policy while too few nodes answer: acknowledge now and copy later, wait for the copies, or reject messages.
+    /// What to do when too few nodes are reachable: acknowledge now and replicate later (accept), wait for the copies,
+    /// or reject the message.
     ///
     /// - Needs a restart.
     #[config(default = "accept")]
     pub(crate) under_replicated: UnderReplicated,
-    /// Point at which the copy at a follower counts: in its memory, or on its disk (batch).
+    /// When a follower's copy counts as stored: once it is in memory, or once it is on disk (batch).
     ///
     /// - Needs a restart.
     #[config(default = "memory")]
     pub(crate) copy_sync: CopySync,
-    /// Kind of the links between the nodes. A silent node counts as dead after 3s in a lan, and after 30s in a wan. A
-    /// wan also sends far fewer heartbeats between zones.
+    /// Type of network between the nodes. An unresponsive node is considered down after 3s on a LAN and after 30s on a
+    /// WAN. WAN mode also sends far fewer heartbeats between zones.
     ///
     /// - Needs a restart.
     #[config(default = "lan")]
     pub(crate) network: Links,
-    /// Silence of a node after which another one publishes the wills of its clients.
+    /// How long a node must be unresponsive before another node publishes the wills of its clients.
     ///
-    /// - Not set: 3s in a lan, 30s in a wan
+    /// - Not set: 3s on a LAN, 30s on a WAN
     /// - Example: `"10s"`
     /// - Needs a restart.
-    pub(crate) take_over_after: Option<Time<{ 3 * SECOND }, HOUR>>,
-    /// Number of nodes that vote about logs: 3 or 5, the same at all nodes.
+    pub(crate) failover_timeout: Option<Time<{ 3 * SECOND }, HOUR>>,
+    /// Number of voting nodes for logs: 3 or 5. Use the same value on all nodes.
     ///
     /// - Needs a restart.
     #[config(default = 3)]
     pub(crate) voters: Count<3, 5>,
-    /// Only vote about logs, and take no messages.
+    /// Run as a witness, which votes for logs but does not accept messages.
     ///
     /// - Needs a restart.
     #[config(default = false)]
     pub(crate) witness: bool,
-    /// Topics whose messages for sessions have `under_replicated = accept`; overrides `under_replicated`.
+    /// Use `under_replicated = "accept"` for session messages that match these topic filters.
     #[config(default = [])]
     pub(crate) topics_accept: Filters,
-    /// Topics whose messages for sessions have `under_replicated = wait`; overrides `under_replicated`.
+    /// Use `under_replicated = "wait"` for session messages that match these topic filters.
     #[config(default = [])]
     pub(crate) topics_wait: Filters,
-    /// Topics whose messages for sessions have `under_replicated = reject`; overrides `under_replicated`.
+    /// Use `under_replicated = "reject"` for session messages that match these topic filters.
     #[config(default = [])]
     pub(crate) topics_reject: Filters,
-    /// Topics whose messages for sessions have `copy_sync = batch`; overrides `copy_sync`.
+    /// Use `copy_sync = "batch"` for session messages that match these topic filters.
     #[config(default = [])]
     pub(crate) topics_copy_sync: Filters,
 }
@@ -477,16 +481,16 @@ pub(crate) enum Links {
     Wan,
 }
 
-/// Dashboard, REST API, metrics and health checks, see docs/guides/http.md.
+/// Dashboard, REST API, metrics and health checks. See docs/guides/http.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Http {
-    /// Runs the HTTP server.
+    /// Enable the HTTP server.
     ///
     /// - Needs a restart.
     #[config(default = true)]
     pub(crate) enabled: bool,
-    /// Address of the HTTP server. If the default is taken, the broker runs without HTTP.
+    /// Address that the HTTP server listens on. If the default address is in use, the broker starts without HTTP.
     ///
     /// - Needs a restart.
     #[config(default = "127.0.0.1:18083")]
@@ -497,116 +501,117 @@ pub(crate) struct Http {
     /// - Example: `"server.crt"`
     /// - Needs a restart.
     pub(crate) certfile: Option<File>,
-    /// Private key of the certificate.
+    /// Private key for the HTTPS certificate.
     ///
     /// - Not set: plain HTTP
     /// - Example: `"server.key"`
     /// - Needs a restart.
     pub(crate) keyfile: Option<File>,
-    /// Users who may look, without payloads.
+    /// Users with read-only access, excluding message payloads.
     #[config(default = [])]
     pub(crate) viewers: Names,
-    /// Users who may also see payloads, publish, disconnect, trace, and pause, move and purge queues.
+    /// Users who can also view payloads, publish, disconnect clients, run traces, and pause, move and purge queues.
     #[config(default = [])]
     pub(crate) operators: Names,
-    /// Users who may also change queues, rules, bans, keys and the log level.
+    /// Users who can also change queues, rules, bans, API keys and the log level.
     #[config(default = [])]
     pub(crate) administrators: Names,
-    /// File with lines of KEY:SECRET[:ROLE], like the bootstrap file of EMQX.
+    /// File of API keys with one KEY:SECRET[:ROLE] per line, like EMQX's bootstrap file.
     ///
-    /// - Not set: only keys of `primer key create`
+    /// - Not set: only keys created with `primer key create` are accepted
     /// - Example: `"api-keys"`
     pub(crate) keys_file: Option<File>,
-    /// Names of the server beside its addresses, localhost and the machine's name. Other names get status 421.
+    /// Hostnames to accept in addition to the server's IP addresses, localhost and the machine's hostname. Requests for
+    /// other hosts receive status 421.
     #[config(default = [])]
     pub(crate) hosts: Hosts,
-    /// Serves metrics without an API key.
+    /// Serve metrics without requiring an API key.
     ///
-    /// - Not set: true while `bind` is a loopback address
+    /// - Not set: true if `bind` is a loopback address
     /// - Example: `true`
-    pub(crate) open_metrics: Option<bool>,
+    pub(crate) public_metrics: Option<bool>,
 }
 
-/// JSON Web Tokens as passwords, see docs/guides/tokens.md.
+/// Authentication with JSON Web Tokens, sent as the password. See docs/guides/tokens.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Jwt {
-    /// Secret for tokens with HS256, HS384 or HS512.
+    /// Secret for verifying HS256, HS384 and HS512 tokens.
     ///
     /// - Not set: none
     /// - Example: `"REPLACE-WITH-32-OR-MORE-RANDOM-CHARACTERS-0"`
     pub(crate) secret: Option<Password>,
-    /// Decode the secret from Base64.
+    /// Treat the secret as Base64-encoded.
     #[config(default = false)]
     pub(crate) secret_base64: bool,
-    /// PEM file with public keys or certificates, for tokens with RSA (RS256 to PS512), ES256, ES384 or EdDSA.
+    /// PEM file of public keys or certificates for verifying RSA (RS256 to PS512), ES256, ES384 and EdDSA tokens.
     ///
     /// - Not set: none
     /// - Example: `"issuer.pem"`
     pub(crate) public_key: Option<File>,
-    /// File with a JSON Web Key Set.
+    /// File containing a JSON Web Key Set (JWKS).
     ///
     /// - Not set: none
     /// - Example: `"jwks.json"`
     pub(crate) jwks_file: Option<File>,
-    /// Address of a JSON Web Key Set. The last fetched keys stay valid while the service is away.
+    /// URL of a JSON Web Key Set. Cached keys remain valid while the server is unreachable.
     ///
     /// - Not set: none
     /// - Example: `"https://id.example.com/.well-known/jwks.json"`
     pub(crate) jwks_url: Option<Url>,
-    /// Certificate authorities for `jwks_url`.
+    /// CA certificates for verifying the `jwks_url` server.
     ///
-    /// - Not set: the authorities of the system
+    /// - Not set: the system's CA certificates
     /// - Example: `"ca.crt"`
     pub(crate) jwks_cafile: Option<File>,
-    /// Age of the fetched keys from which a login fetches them again.
+    /// How long to cache the fetched keys. The first login after this time refreshes them.
     #[config(default = "5m")]
     pub(crate) jwks_refresh: Time<SECOND, { 30 * DAY }>,
-    /// Claims that a token must have, such as `["aud=mqtt", "sub=%u"]`. %c is the client identifier, %u the user name.
+    /// Required claims, such as `["aud=mqtt", "sub=%u"]`. %c expands to the client ID and %u to the username.
     #[config(default = [])]
     pub(crate) verify_claims: Claims,
-    /// Claim that replaces the user name of the client, unless `verify_claims` checks the name with %u.
+    /// Claim to use as the client's username, unless `verify_claims` already checks the username with %u.
     #[config(default = "sub")]
     pub(crate) user_claim: Text,
-    /// Time for which a token is valid before its `nbf` and after its `exp`, because clocks differ.
+    /// Allowed clock skew when checking a token's `nbf` and `exp` claims.
     #[config(default = "30s")]
     pub(crate) leeway: Seconds<0, DAY>,
 }
 
-/// HTTP service that judges logins, see docs/guides/tokens.md.
+/// Authentication through an external HTTP service. See docs/guides/tokens.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Hook {
-    /// Address to which the broker posts the logins of users that it does not know.
+    /// URL that the broker sends a POST request to when an unknown user logs in.
     ///
-    /// - Not set: no hook
+    /// - Not set: the hook is disabled
     /// - Example: `"https://auth.example.com/mqtt"`
     pub(crate) url: Option<Url>,
-    /// Convention of the answers: that of EMQX 5, or of mosquitto-go-auth.
+    /// Protocol that the service implements: EMQX 5 or mosquitto-go-auth.
     #[config(default = "emqx")]
     pub(crate) style: HookConvention,
-    /// Form of the answers in the style of mosquitto-go-auth, as its `http_response_mode`.
+    /// Response format of a mosquitto-go-auth service. Equivalent to its `http_response_mode` option.
     #[config(default = "status")]
     pub(crate) response: HookResponse,
-    /// Value of the header Authorization in each request.
+    /// Value of the Authorization header sent with each request.
     ///
-    /// - Not set: no such header
+    /// - Not set: the header is omitted
     /// - Example: `"Bearer KEY"`
     pub(crate) authorization: Option<Password>,
-    /// Certificate authorities for `url`.
+    /// CA certificates for verifying the `url` server.
     ///
-    /// - Not set: the authorities of the system
+    /// - Not set: the system's CA certificates
     /// - Example: `"ca.crt"`
     pub(crate) service_cafile: Option<File>,
-    /// Time limit of a request. A login waits at most as long again for its turn.
+    /// Request timeout. A login may also wait up to this long for a free request slot.
     #[config(default = "3s")]
     pub(crate) timeout: Time<10, { 600 * SECOND }>,
-    /// Maximum number of simultaneous requests.
+    /// Maximum number of concurrent requests.
     #[config(default = 32)]
     pub(crate) max_requests: Count<1, 128>,
-    /// Time for which an allowed login is accepted again while the service is away. 0 remembers nothing.
+    /// How long a successful login is cached for use while the service is unavailable. 0 disables the cache.
     #[config(default = "7d")]
-    pub(crate) keep: Seconds<0, { 366 * DAY }>,
+    pub(crate) cache_ttl: Seconds<0, { 366 * DAY }>,
 }
 
 /// Program whose hooks the service was written for.
@@ -626,32 +631,33 @@ pub(crate) enum HookResponse {
     Text,
 }
 
-/// Device registry, see docs/guides/devices.md.
+/// Device registry. See docs/guides/devices.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Devices {
-    /// Keep the registry. Without it, there is no presence, and the secrets of devices count for nothing.
+    /// Enable the device registry. If disabled, presence is not tracked and device credentials are ignored.
     ///
     /// - Needs a restart.
     #[config(default = true)]
     pub(crate) registry: bool,
-    /// Number of unregistered clients that stay in the registry after their connections: those seen last.
+    /// Maximum number of unregistered clients to keep in the registry after they disconnect. The most recently seen are
+    /// kept.
     #[config(default = 100_000)]
-    pub(crate) remember: Count<0, 100_000_000>,
-    /// Time that a device has to return after a restart, or the loss of its node, before it counts as offline.
+    pub(crate) max_unregistered: Count<0, 100_000_000>,
+    /// How long a device has to reconnect after a broker restart or node failure before it is marked offline.
     #[config(default = "30s")]
-    pub(crate) grace: Seconds<SECOND, DAY>,
-    /// Maximum numbers of connections, such as `["user *=5", "group pumps=100", "address 10.1.0.0/16=50"]`. * gives the
-    /// number to each.
+    pub(crate) grace_period: Seconds<SECOND, DAY>,
+    /// Connection limits, such as `["user *=5", "group pumps=100", "address 10.1.0.0/16=50"]`. With *, the limit
+    /// applies to each user, group or address separately.
     #[config(default = [])]
     pub(crate) connection_quotas: Quotas,
-    /// Publishes per second of a user, a group or a network together, written like `connection_quotas`. Above it, their
-    /// connections are read more slowly.
+    /// Limits on the total messages per second from a user, group or network, in the same format as
+    /// `connection_quotas`. Connections over the limit are throttled.
     #[config(default = [])]
     pub(crate) publish_quotas: Quotas,
-    /// Certificate of the authority that signs the certificate requests of claims.
+    /// CA certificate for signing the certificate requests that devices submit with a claim.
     ///
-    /// - Not set: claims get tokens only
+    /// - Not set: claims are issued tokens only
     /// - Example: `"devices-ca.crt"`
     /// - Needs a restart.
     pub(crate) ca_certfile: Option<File>,
@@ -661,28 +667,29 @@ pub(crate) struct Devices {
     /// - Example: `"devices-ca.key"`
     /// - Needs a restart.
     pub(crate) ca_keyfile: Option<File>,
-    /// Keep twins, as AWS's device shadows below `$aws/things/`.
+    /// Enable device twins, compatible with AWS device shadows under `$aws/things/`.
     ///
     /// - Needs a restart.
     #[config(default = false)]
     pub(crate) twin: bool,
-    /// Maximum size of the state of a twin.
+    /// Maximum size of a twin's state.
     ///
     /// - Needs a restart.
     #[config(default = "8K")]
     pub(crate) max_twin_size: Size<64, { 128 << 10 }>,
-    /// Be a Sparkplug Aware MQTT Server: retain births, set the time of deaths, list edge nodes as devices.
+    /// Act as a Sparkplug Aware MQTT Server: retain birth messages, timestamp death messages and list edge nodes as
+    /// devices.
     ///
     /// - Needs a restart.
     #[config(default = false)]
     pub(crate) sparkplug: bool,
 }
 
-/// Statistics below $SYS.
+/// Broker statistics under $SYS.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Sys {
-    /// Interval between publications of `$SYS` topics; 0 disables them.
+    /// How often to publish `$SYS` topics. 0 disables them.
     #[config(default = "10s")]
     pub(crate) interval: Seconds<0, DAY>,
 }

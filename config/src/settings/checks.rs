@@ -8,7 +8,7 @@ use super::{Loaded, allows_anonymous, has_logins, listeners::own_files};
 use crate::{
     FileKind, Machine,
     effective::{Entry, Listener, listener_keys},
-    problem::{Origin, Problems},
+    problem::{Origin, Problems, hinted},
     schema::{Form, Transport, named_keys},
 };
 
@@ -24,7 +24,7 @@ pub(super) fn run(loaded: Loaded<'_>, machine: &dyn Machine, problems: &mut Prob
         check_listener(loaded, listener, problems);
     }
     if loaded.listeners.is_empty() && !problems.has("listeners") {
-        let says = "no listener is enabled, so no client could connect; remove `enabled` from one of them";
+        let says = hinted("all listeners are disabled", "remove `enabled = false` from at least one listener");
         problems.fault(&Origin::Default, "listeners", says);
     }
     check_addresses(loaded, problems);
@@ -32,7 +32,7 @@ pub(super) fn run(loaded: Loaded<'_>, machine: &dyn Machine, problems: &mut Prob
     check_cluster(loaded, problems);
     let storage = &loaded.tables.storage;
     if storage.disk_limit.is_some() && storage.directory.is_none() && !problems.has("storage") {
-        let says = "it says how much the data directory may take: set that with storage.directory, or --data DIR";
+        let says = hinted("requires a data directory", "set `storage.directory` or pass `--data DIR`");
         loaded.fault(problems, "storage.disk_limit", says);
     }
 }
@@ -45,10 +45,10 @@ fn missing_files(entry: &Entry, machine: &dyn Machine) -> Vec<String> {
         _ => return Vec::new(),
     };
     let fault = |path: &str| match (wanted, machine.look(Path::new(path))) {
-        (FileKind::File, None) => Some(format!("{path}: there is no such file")),
-        (FileKind::File, Some(FileKind::Folder)) => Some(format!("{path} is a folder, not a file")),
-        (FileKind::Folder, None) => Some(format!("{path}: there is no such directory")),
-        (FileKind::Folder, Some(FileKind::File)) => Some(format!("{path} is a file, not a folder")),
+        (FileKind::File, None) => Some(format!("file {path} not found")),
+        (FileKind::File, Some(FileKind::Folder)) => Some(format!("{path} is a directory, not a file")),
+        (FileKind::Folder, None) => Some(format!("directory {path} not found")),
+        (FileKind::Folder, Some(FileKind::File)) => Some(format!("{path} is not a directory")),
         _ => None,
     };
     entry.value.iter().flat_map(|value| texts_in(&value.exact)).filter_map(fault).collect()
@@ -67,44 +67,44 @@ fn check_cluster(loaded: Loaded<'_>, problems: &mut Problems) {
     let cluster = &loaded.tables.cluster;
     let has_seeds = !cluster.seeds.is_empty();
     if cluster.join.is_some() && (cluster.secret.is_some() || has_seeds) {
-        let says = "it has the secret and the addresses, so cluster.secret and cluster.seeds have no effect";
+        let says = "overrides `cluster.secret` and `cluster.seeds`, which are ignored";
         loaded.warn(problems, "cluster.join", says);
     }
     if has_seeds && cluster.secret.is_none() && cluster.join.is_none() && !problems.has("cluster") {
-        let says = "a cluster needs a secret as well: `primer cluster create` makes one for cluster.secret";
+        let says = hinted("requires `cluster.secret`", "run `primer cluster create` to generate a secret");
         loaded.fault(problems, "cluster.seeds", says);
     }
 }
 
 fn check_listener(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problems) {
     let tls = &listener.keys.tls;
-    let mut require = |key: &str, is_set: bool, says: &str| {
+    let mut require = |key: &str, is_set: bool, hint: &str| {
         if !is_set && !problems.has(&listener.key(key)) {
-            problems.fault(&listener.origin, listener.key(key), format!("it is missing: {says}"));
+            problems.fault(&listener.origin, listener.key(key), hinted("missing required setting", hint));
         }
     };
     if listener.transport == Transport::Unix {
-        require("bind", listener.keys.unix.bind.is_some(), "the path of the socket");
+        require("bind", listener.keys.unix.bind.is_some(), "set `bind` to the path of the socket");
     }
     if !listener.transport.is_encrypted() {
         return;
     }
-    require("certfile", tls.certfile.is_some(), "TLS requires a certificate, certfile = \"FILE\"");
-    require("keyfile", tls.keyfile.is_some(), "TLS requires the certificate's private key, keyfile = \"FILE\"");
+    require("certfile", tls.certfile.is_some(), "set `certfile` to the server's TLS certificate");
+    require("keyfile", tls.keyfile.is_some(), "set `keyfile` to the certificate's private key");
     if tls.cafile.is_none() && !problems.has(&listener.key("cafile")) {
         let needing = [
-            ("require_certificate", tls.require_certificate, "of the client certificates"),
-            ("use_identity_as_username", tls.use_identity_as_username, "of the client certificates"),
-            ("use_subject_as_username", tls.use_subject_as_username, "of the client certificates"),
-            ("crlfile", tls.crlfile.is_some(), "that issued the list"),
+            ("require_certificate", tls.require_certificate, "client certificates"),
+            ("use_identity_as_username", tls.use_identity_as_username, "client certificates"),
+            ("use_subject_as_username", tls.use_subject_as_username, "client certificates"),
+            ("crlfile", tls.crlfile.is_some(), "revocation list"),
         ];
         for (key, _, which) in needing.into_iter().filter(|(_, is_set, _)| *is_set) {
-            let says = format!("it needs the authorities (CA) {which}: cafile = \"FILE\"");
+            let says = hinted("requires `cafile`", format!("set `cafile` to the CA that issued the {which}"));
             loaded.fault(problems, &listener.key(key), says);
         }
     }
     if tls.use_identity_as_username && tls.use_subject_as_username {
-        let says = "a client has one user name: leave out this one, or use_identity_as_username";
+        let says = hinted("conflicts with `use_identity_as_username`", "enable only one of the two settings");
         loaded.fault(problems, &listener.key("use_subject_as_username"), says);
     }
 }
@@ -118,13 +118,19 @@ fn check_addresses(loaded: Loaded<'_>, problems: &mut Problems) {
         let mut clashes = Vec::new();
         for socket in listener.addresses().iter().flat_map(|address| address.sockets()) {
             if let Some((other, whose)) = taken.iter().find(|(other, _)| is_same(*other, socket)) {
-                clashes.push(format!("{socket} is taken by {whose}, which listens on {other}: choose another port"));
+                clashes.push(hinted(
+                    format!("{socket} conflicts with `{whose}`, which listens on {other}"),
+                    "choose a different port",
+                ));
             }
             taken.push((socket, key.clone()));
         }
         if let Some(path) = listener.keys.unix.bind.as_deref() {
             if let Some((_, whose)) = paths.iter().find(|(other, _)| *other == path) {
-                clashes.push(format!("{} is taken by {whose}: choose another path", path.display()));
+                clashes.push(hinted(
+                    format!("{} is already used by `{whose}`", path.display()),
+                    "choose a different path",
+                ));
             }
             paths.push((path, key.clone()));
         }
@@ -175,10 +181,11 @@ fn refuse_closed(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problem
         Some(_) => listener.key("allow_anonymous"),
         None => "access.allow_anonymous".to_owned(),
     };
-    let says = match own_files(listener) {
-        Some(_) => "nobody could connect: a listener with own access has only its own users; give it a password_file",
-        None => "nobody could connect: there are no users; set access.password_file or access.users",
+    let hint = match own_files(listener) {
+        Some(_) => "this listener has separate access settings, so it needs its own `password_file`",
+        None => "set `access.password_file` or `access.users`",
     };
+    let says = hinted("no client can connect because anonymous access is disabled and there are no users", hint);
     if !problems.has(&key) {
         loaded.fault(problems, &key, says);
     }
@@ -187,10 +194,11 @@ fn refuse_closed(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problem
 fn warn_if_open(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problems) {
     let is_reachable = listener.addresses().iter().any(|address| address.is_reachable());
     if is_reachable && !listener.keys.tls.require_certificate {
-        let file = if own_files(listener).is_some() { "its own password_file" } else { "access.password_file" };
-        let says = format!(
-            "everybody who reaches it is let in, without a password; to prevent this, set {file}, or \
-             allow_anonymous = false"
+        let file =
+            if own_files(listener).is_some() { "the listener's `password_file`" } else { "`access.password_file`" };
+        let says = hinted(
+            "anyone who can reach this listener can connect without a password",
+            format!("set {file}, or set `allow_anonymous = false`"),
         );
         loaded.warn(problems, &listener.key("bind"), says);
     }

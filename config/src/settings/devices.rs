@@ -5,7 +5,11 @@ use std::path::PathBuf;
 use primer_registry::RegistryOptions;
 
 use super::{Loaded, to_usize};
-use crate::{problem::Problems, schema::tables, values::optional};
+use crate::{
+    problem::{Problems, hinted},
+    schema::tables,
+    values::optional,
+};
 
 /// Options of the device registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,8 +22,8 @@ pub struct Devices {
 
 pub(super) fn options(devices: &tables::Devices) -> Option<Devices> {
     let options = RegistryOptions {
-        remembered_max: to_usize(*devices.remember),
-        grace: *devices.grace,
+        remembered_max: to_usize(*devices.max_unregistered),
+        grace: *devices.grace_period,
         twin_bytes_max: devices.twin.then(|| to_usize(*devices.max_twin_size)),
         is_sparkplug_aware: devices.sparkplug,
     };
@@ -31,12 +35,12 @@ pub(super) fn check(loaded: Loaded<'_>, problems: &mut Problems) {
     let devices = &loaded.tables.devices;
     for (key, is_on) in [("devices.twin", devices.twin), ("devices.sparkplug", devices.sparkplug)] {
         if is_on && !devices.registry {
-            loaded.fault(problems, key, "it needs the registry: remove devices.registry = false");
+            loaded.fault(problems, key, hinted("requires the device registry", "set `devices.registry = true`"));
         }
     }
     match (&devices.ca_certfile, &devices.ca_keyfile) {
-        (Some(_), None) => loaded.fault(problems, "devices.ca_certfile", "it needs devices.ca_keyfile as well"),
-        (None, Some(_)) => loaded.fault(problems, "devices.ca_keyfile", "it needs devices.ca_certfile as well"),
+        (Some(_), None) => loaded.fault(problems, "devices.ca_certfile", "requires `devices.ca_keyfile`"),
+        (None, Some(_)) => loaded.fault(problems, "devices.ca_keyfile", "requires `devices.ca_certfile`"),
         _ => {}
     }
     for (name, rule) in loaded.effective.bridges.iter().filter(|_| devices.twin) {

@@ -6,7 +6,7 @@ use primer_broker::options::TlsOptions;
 
 use super::{Loaded, access_files};
 use crate::{
-    problem::{Origin, Problems},
+    problem::{Origin, Problems, hinted},
     values::optional,
 };
 
@@ -26,7 +26,7 @@ pub struct Http {
     /// Further names of the server.
     pub hosts: Vec<String>,
     /// Setting for metrics without credentials, if any.
-    pub open_metrics: Option<bool>,
+    pub public_metrics: Option<bool>,
 }
 
 pub(super) fn options(loaded: Loaded<'_>) -> Http {
@@ -39,7 +39,7 @@ pub(super) fn options(loaded: Loaded<'_>) -> Http {
         users: [http.viewers.clone(), http.operators.clone(), http.administrators.clone()],
         keys_file: optional(&http.keys_file),
         hosts: http.hosts.clone(),
-        open_metrics: http.open_metrics,
+        public_metrics: http.public_metrics,
     }
 }
 
@@ -48,14 +48,21 @@ pub(super) fn check(loaded: Loaded<'_>, problems: &mut Problems) {
     let http = options(loaded);
     let Some(bind) = http.bind.filter(|_| !problems.has("http")) else { return };
     if tables.http.bind.len() > 1 {
-        loaded.fault(problems, "http.bind", "give one address, or \":18083\" for all addresses");
+        loaded.fault(
+            problems,
+            "http.bind",
+            hinted("must be a single address", "use \":18083\" to listen on all interfaces"),
+        );
     }
     if tables.http.certfile.is_some() != tables.http.keyfile.is_some() {
         let given = if tables.http.certfile.is_some() { "http.certfile" } else { "http.keyfile" };
-        loaded.fault(problems, given, "HTTPS needs both http.certfile and http.keyfile");
+        loaded.fault(problems, given, "HTTPS requires both `http.certfile` and `http.keyfile`");
     }
     if !bind.ip().is_loopback() && http.tls.is_none() {
-        let says = "passwords and keys cross the network unencrypted; set http.certfile and http.keyfile";
+        let says = hinted(
+            "passwords and API keys will be sent over the network unencrypted",
+            "set `http.certfile` and `http.keyfile` to enable HTTPS",
+        );
         loaded.warn(problems, "http.bind", says);
     }
     // The users of `primer user` are in the data directory.
@@ -63,6 +70,10 @@ pub(super) fn check(loaded: Loaded<'_>, problems: &mut Problems) {
         !tables.access.users.is_empty() || access_files(tables).has_users() || tables.storage.directory.is_some();
     let mut roles = ["http.viewers", "http.operators", "http.administrators"].into_iter().zip(&http.users);
     if let Some((key, _)) = roles.find(|(_, users)| !may_have_users && !users.is_empty()) {
-        loaded.warn(problems, key, "these users cannot sign in without passwords: set access.password_file");
+        loaded.warn(
+            problems,
+            key,
+            hinted("these users cannot sign in because no passwords are configured", "set `access.password_file`"),
+        );
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn own_files(listener: &Listener) -> Option<AccessFiles> {
         acl_file: optional(&common.acl_file),
         dynamic_security_file: optional(&common.dynamic_security_file),
     };
-    let is_own = files != AccessFiles::default() || common.own_access == Some(true);
+    let is_own = files != AccessFiles::default() || common.separate_access == Some(true);
     is_own.then_some(files)
 }
 

@@ -4,7 +4,7 @@ use primer_login::{HookOptions, HookStyle, JwtOptions, Secret, ServiceUrl};
 
 use super::Loaded;
 use crate::{
-    problem::Problems,
+    problem::{Problems, hinted},
     schema::tables::{Hook, HookConvention, HookResponse, Jwt},
     values::optional,
 };
@@ -42,7 +42,7 @@ pub(super) fn hook(hook: &Hook) -> Option<HookOptions> {
         service_cafile: optional(&hook.service_cafile),
         timeout: *hook.timeout,
         requests_max: super::to_usize(*hook.max_requests),
-        keep: *hook.keep,
+        keep: *hook.cache_ttl,
     })
 }
 
@@ -54,40 +54,53 @@ pub(super) fn check(loaded: Loaded<'_>, problems: &mut Problems) {
 fn check_hook(loaded: Loaded<'_>, problems: &mut Problems) {
     let tables = loaded.tables;
     let Some(hook) = hook(&tables.hook) else {
-        return refuse_unused(loaded, "hook", "the hook needs the address of its service: set hook.url", problems);
+        return refuse_unused(loaded, "hook", "requires `hook.url`", problems);
     };
     if hook.style == HookStyle::Emqx && tables.hook.response != HookResponse::Status {
-        loaded.fault(problems, "hook.response", "it applies only to style = \"go-auth\"");
+        loaded.fault(problems, "hook.response", "requires `hook.style = \"go_auth\"`");
     }
-    let mut warn = |key, says| loaded.warn(problems, key, says);
+    let mut warn = |key, says, hint| loaded.warn(problems, key, hinted(says, hint));
     if hook.url.is_exposed() {
-        warn("hook.url", "passwords cross the network unencrypted; use https");
+        warn("hook.url", "passwords will be sent over the network unencrypted", "use an https URL");
     }
     if hook.style != HookStyle::Emqx && tables.access.acl_file.is_none() {
-        warn("hook.style", "the service is not asked about topics, so clients may use all topics; set access.acl_file");
+        warn(
+            "hook.style",
+            "the hook does not authorize topics, so clients can access all topics",
+            "set `access.acl_file`",
+        );
     }
     if *tables.mqtt.connect_timeout <= 2 * hook.timeout {
-        warn("hook.timeout", "logins can fail while the service is slow; use less than half of mqtt.connect_timeout");
+        warn(
+            "hook.timeout",
+            "logins may time out when the service is slow",
+            "use less than half of `mqtt.connect_timeout`",
+        );
     }
 }
 
 fn check_jwt(loaded: Loaded<'_>, problems: &mut Problems) {
     let Some(jwt) = jwt(&loaded.tables.jwt) else {
-        let says = "tokens need a key: set jwt.secret, jwt.public_key, jwt.jwks_file or jwt.jwks_url";
+        let says = "requires one of `jwt.secret`, `jwt.public_key`, `jwt.jwks_file` or `jwt.jwks_url`";
         return refuse_unused(loaded, "jwt", says, problems);
     };
-    let mut warn = |key, says| loaded.warn(problems, key, says);
+    let mut warn = |key, says, hint| loaded.warn(problems, key, hinted(says, hint));
     let bytes = |Secret(text): &Secret| if jwt.is_secret_base64 { text.len() * 3 / 4 } else { text.len() };
     if jwt.secret.as_ref().is_some_and(|secret| bytes(secret) < SECRET_BYTES_MIN) {
-        warn("jwt.secret", "the holder of a token can guess a short secret; use `openssl rand -hex 32`");
+        warn(
+            "jwt.secret",
+            "secret is shorter than 32 bytes and could be brute-forced from a token",
+            "generate a secret with `openssl rand -hex 32`",
+        );
     }
     if jwt.jwks_url.as_ref().is_some_and(ServiceUrl::is_exposed) {
-        warn("jwt.jwks_url", "an attacker on the network can replace the keys; use https");
+        warn("jwt.jwks_url", "keys are fetched without TLS, so an attacker could replace them", "use an https URL");
     }
     if jwt.jwks_url.is_some() && jwt.verify_claims.is_empty() {
         warn(
             "jwt.jwks_url",
-            "tokens of the issuer for other services are valid too; require `aud` in jwt.verify_claims",
+            "tokens issued for other services will also be accepted",
+            "require an `aud` claim in `jwt.verify_claims`",
         );
     }
 }

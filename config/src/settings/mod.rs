@@ -22,6 +22,7 @@ use primer_broker::{
     storage::{self, Sync},
 };
 use primer_core::backlog::OverflowPolicy;
+use primer_diagnostic::Diagnostic;
 use primer_login::{HookOptions, JwtOptions};
 use primer_mqtt::codec::packet::QoS;
 
@@ -46,7 +47,7 @@ const MEMORY_BYTES_DEFAULT_MAX: u64 = if cfg!(target_pointer_width = "32") { 1 <
 /// Highest limit of bytes that are counted in a `usize`, so that the count can pass the limit without overflow.
 const COUNTED_BYTES_MAX: usize = usize::MAX / 2;
 
-/// Default of `cluster.take_over_after` in a WAN. A modem that changes its cell or dials again is back by then.
+/// Default of `cluster.failover_timeout` in a WAN. A modem that changes its cell or dials again is back by then.
 const WAN_TAKE_OVER: Duration = Duration::from_secs(30);
 
 /// Default name of the broker. In a cluster, the name of the machine is used instead, so that nodes have different
@@ -144,11 +145,11 @@ struct Loaded<'a> {
 }
 
 impl Loaded<'_> {
-    fn fault(self, problems: &mut Problems, key: &str, says: impl Into<String>) {
+    fn fault(self, problems: &mut Problems, key: &str, says: impl Into<Diagnostic>) {
         problems.fault(&self.effective.origin(key), key, says);
     }
 
-    fn warn(self, problems: &mut Problems, key: &str, says: impl Into<String>) {
+    fn warn(self, problems: &mut Problems, key: &str, says: impl Into<Diagnostic>) {
         problems.warn(&self.effective.origin(key), key, says);
     }
 }
@@ -228,12 +229,12 @@ impl Settings {
         for (name, entry) in new.entries() {
             let Some(before) = old.get(&name) else { continue };
             if !before.has_value(entry.value.as_ref()) {
-                let shown = |entry: &Entry| entry.to_toml().unwrap_or_else(|| "nothing".to_owned());
-                let says = format!("{} becomes {}", shown(before), shown(entry));
+                let shown = |entry: &Entry| entry.to_toml().unwrap_or_else(|| "(not set)".to_owned());
+                let says = format!("changed from {} to {}", shown(before), shown(entry));
                 differences.push(Difference { name, is_live: entry.key.is_live, says });
             }
         }
-        let listeners = [(old, new, "it is taken away"), (new, old, "it is new")];
+        let listeners = [(old, new, "removed"), (new, old, "added")];
         for (those, others, says) in listeners {
             for (transport, name) in those.listeners().filter(|it| !others.listeners().any(|other| other == *it)) {
                 let name = table_of(transport, name);
@@ -244,12 +245,12 @@ impl Settings {
             .logs
             .keys()
             .filter(|name| !new.logs.contains_key(*name))
-            .map(|name| (name, "it is taken away; the log stays until `primer log rm`"));
+            .map(|name| (name, "removed; the log is kept until you delete it"));
         let defined = new
             .logs
             .iter()
             .filter(|(name, rule)| old.logs.get(*name).is_none_or(|old| old.definition != rule.definition));
-        for (name, says) in removed.chain(defined.map(|(name, _)| (name, "it has a new definition"))) {
+        for (name, says) in removed.chain(defined.map(|(name, _)| (name, "definition updated"))) {
             differences.push(Difference {
                 name: crate::queues::table_key("logs", name),
                 is_live: true,
@@ -267,9 +268,9 @@ impl Settings {
             // A running node accepts new definitions, but does not remove any.
             let (is_live, says) = match (rule(old, pattern), rule(new, pattern)) {
                 (Some(before), Some(after)) if before == after => continue,
-                (Some(_), Some(_)) => (true, "it is changed, for queues that are made from now on"),
-                (Some(_), None) => (false, "it is taken away"),
-                _ => (true, "it is new"),
+                (Some(_), Some(_)) => (true, "changed; applies to new queues only"),
+                (Some(_), None) => (false, "removed"),
+                _ => (true, "added"),
             };
             let name = crate::queues::key_of(pattern);
             differences.push(Difference { name, is_live, says: says.to_owned() });
@@ -281,11 +282,11 @@ impl Settings {
 /// Returns the differences of the bridges. A running broker applies each difference.
 fn bridge_differences(old: &Effective, new: &Effective) -> Vec<Difference> {
     let removed = old.bridges.keys().filter(|name| !new.bridges.contains_key(*name));
-    let removed = removed.map(|name| (name, "it is taken away; waiting messages stay in its queues".to_owned()));
+    let removed = removed.map(|name| (name, "removed; unsent messages remain in its queues".to_owned()));
     let defined = new.bridges.iter().filter_map(|(name, rule)| {
-        let Some(before) = old.bridges.get(name) else { return Some((name, "it is new".to_owned())) };
+        let Some(before) = old.bridges.get(name) else { return Some((name, "added".to_owned())) };
         let keys = bridges::changed_keys(&before.definition, &rule.definition);
-        (!keys.is_empty()).then(|| (name, format!("it has new values of {}", keys.join(", "))))
+        (!keys.is_empty()).then(|| (name, format!("changed {}", keys.join(", "))))
     });
     let difference = |(name, says): (&String, String)| Difference {
         name: crate::queues::table_key("bridges", name),
@@ -359,8 +360,8 @@ fn broker(Loaded { tables, listeners, effective }: Loaded<'_>, machine: &dyn Mac
         disconnect_slow_consumers: sessions.disconnect_slow_consumers,
         queue_qos0: sessions.queue_qos0,
         dialect: if mqtt.emqx_queues { Dialect::Emqx } else { Dialect::Standard },
-        overlap: if mqtt.copy_each_overlap { Overlap::CopyEach } else { Overlap::OneCopy },
-        share: match sessions.share {
+        overlap: if mqtt.allow_duplicate_messages { Overlap::CopyEach } else { Overlap::OneCopy },
+        share: match sessions.share_strategy {
             Share::RoundRobin => ShareStrategy::RoundRobin,
             Share::Sticky => ShareStrategy::StickyByPublisher,
         },
@@ -416,9 +417,9 @@ fn cluster(Tables { cluster, node, .. }: &Tables) -> ClusterOptions {
         },
     };
     let usual = ClusterOptions::default();
-    let usual_take_over = if node.is_wan { WAN_TAKE_OVER } else { usual.take_over_after };
+    let usual_take_over = if node.is_wan { WAN_TAKE_OVER } else { usual.failover_timeout };
     ClusterOptions {
-        take_over_after: optional(&cluster.take_over_after).unwrap_or(usual_take_over),
+        failover_timeout: optional(&cluster.failover_timeout).unwrap_or(usual_take_over),
         secret,
         is_remembered: cluster.join.is_some(),
         bind: cluster.bind.iter().flat_map(|address| address.sockets()).next().unwrap_or(usual.bind),
@@ -443,7 +444,7 @@ fn data(Tables { storage, sessions, .. }: &Tables, machine: &dyn Machine) -> Opt
         budget_bytes: optional(&storage.disk_limit).unwrap_or_else(|| disk_bytes(machine, &directory)),
         sync_interval: *storage.sync_interval,
         delivery_wait: *storage.delivery_wait,
-        gather: *storage.gather,
+        gather: *storage.commit_delay,
         daily_write_budget_bytes: *storage.daily_write_budget,
         evicts: sessions.overflow == Overflow::DropOldest,
         ..storage::Options::default()

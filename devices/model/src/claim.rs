@@ -4,6 +4,7 @@
 //! comes on `/provision/response`.
 
 use primer_access::device_secret::looks_like_secret;
+use primer_diagnostic::{Diagnostic, Hint};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -52,32 +53,43 @@ pub struct ClaimRequest {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
     /// The payload is no request.
-    #[error("the request is to be JSON with provisionDeviceKey, provisionDeviceSecret and deviceName")]
+    #[error("request must be a JSON object with `provisionDeviceKey`, `provisionDeviceSecret` and `deviceName`")]
     Malformed,
     /// No claim has this key and secret.
-    #[error("no claim has this key and secret")]
+    #[error("invalid claim key or secret")]
     NotFound,
     /// The claim is over.
-    #[error("the claim has ended")]
+    #[error("claim has expired")]
     Ended,
     /// The claim has all of its devices.
-    #[error("the claim has reached its number of devices")]
+    #[error("claim has reached its device limit")]
     UsedUp,
     /// The name is invalid, or does not match the pattern.
-    #[error("the name has to match {0}, and has no / + # or leading $")]
+    #[error("device name must match {0:?}, and must not contain /, + or # or start with $")]
     Name(String),
     /// Another device or a user has the name.
-    #[error("the name is taken")]
+    #[error("device name is already in use")]
     Taken,
     /// An operator has not approved the device yet.
-    #[error("the device waits for approval: ask again later")]
+    #[error("device is pending approval")]
     Pending,
     /// The device brings credentials of its own.
-    #[error("the broker makes the credentials: send no credentialsType and no token, or send a csr")]
+    #[error("device-supplied credentials are not supported")]
     OwnCredentials,
     /// The broker cannot serve the request.
     #[error("{0}")]
-    Failed(String),
+    Failed(Diagnostic),
+}
+
+impl Hint for ClaimError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Pending => Some("try again later".to_owned()),
+            Self::OwnCredentials => Some("omit `credentialsType` and `token`, or send a `csr`".to_owned()),
+            Self::Failed(error) => error.hint.clone(),
+            Self::Malformed | Self::NotFound | Self::Ended | Self::UsedUp | Self::Name(_) | Self::Taken => None,
+        }
+    }
 }
 
 impl ClaimRequest {
@@ -152,7 +164,9 @@ pub fn response(result: Result<(&str, &str), &ClaimError>) -> Vec<u8> {
         }
         Err(error) => {
             let status = if *error == ClaimError::NotFound { "NOT_FOUND" } else { "FAILURE" };
-            json!({"status": status, "errorMsg": error.to_string()})
+            // ThingsBoard's response format has no field for a hint.
+            let hint = error.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
+            json!({"status": status, "errorMsg": format!("{error}{hint}")})
         }
     };
     answer.to_string().into_bytes()

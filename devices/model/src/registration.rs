@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use primer_core::row::{Reader, Writer};
+use primer_diagnostic::Diagnostic;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
@@ -83,17 +84,20 @@ impl Registration {
     /// Checks the limits of the user, the groups and the tags.
     ///
     /// # Errors
-    /// Returns a sentence that names the limit.
-    pub fn check(&self) -> Result<(), String> {
+    /// A limit is exceeded.
+    pub fn check(&self) -> Result<(), Diagnostic> {
         if self.groups.len().max(self.tags.len()) > DEVICE_LABELS_MAX {
-            return Err(format!("a device has at most {DEVICE_LABELS_MAX} groups, and as many tags"));
+            return Err(
+                format!("device must have at most {DEVICE_LABELS_MAX} groups and {DEVICE_LABELS_MAX} tags").into()
+            );
         }
         let mut texts = self.user.iter().chain(&self.groups).chain(self.tags.keys()).chain(self.tags.values());
         match texts.find(|text| !is_text(text, DEVICE_TEXT_BYTES_MAX)) {
             Some(text) => Err(format!(
-                "a user, a group and a tag have 1 to {DEVICE_TEXT_BYTES_MAX} bytes without control characters, unlike \
-                 {text:.40?}"
-            )),
+                "user names, groups and tags must be 1 to {DEVICE_TEXT_BYTES_MAX} bytes long with no control \
+                 characters, got {text:.40?}"
+            )
+            .into()),
             None => Ok(()),
         }
     }

@@ -5,6 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use primer_broker::diagnostics::expiry::Expiry;
+use primer_diagnostic::{Diagnostic, Hint};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PublicKeyData, SubjectPublicKeyInfo, date_time_ymd,
@@ -20,16 +22,25 @@ const YEAR_MS: u64 = 31_556_952_000;
 
 /// Error of a file of the certificate authority.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {why}", path.display())]
+#[error("failed to load device CA file {}: {why}", path.display())]
 pub struct AuthorityError {
     /// Path of the file.
     pub path: PathBuf,
     /// Fault, and its remedy.
-    pub why: String,
+    pub why: Diagnostic,
+}
+
+impl Hint for AuthorityError {
+    fn hint(&self) -> Option<String> {
+        self.why.hint.clone()
+    }
 }
 
 /// Authority that signs the certificates of devices.
-pub struct CertificateAuthority(Issuer<'static, KeyPair>);
+pub struct CertificateAuthority {
+    issuer: Issuer<'static, KeyPair>,
+    pub(crate) expiry: Expiry,
+}
 
 impl fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -44,24 +55,30 @@ impl CertificateAuthority {
     /// A file cannot be read or has no such content, or the files do not belong together.
     pub fn load(certfile: &Path, keyfile: &Path) -> Result<Self, AuthorityError> {
         let fault =
-            |path: &Path, why: &dyn fmt::Display| AuthorityError { path: path.to_owned(), why: why.to_string() };
+            |path: &Path, why: &dyn fmt::Display| AuthorityError { path: path.to_owned(), why: why.to_string().into() };
         let read = |path| std::fs::read_to_string(path).map_err(|error| fault(path, &error));
-        let key = KeyPair::from_pem(&read(keyfile)?)
-            .map_err(|_| fault(keyfile, &"no private key in PKCS #8; `openssl pkey -in FILE` converts a key"))?;
+        let key = KeyPair::from_pem(&read(keyfile)?).map_err(|_| AuthorityError {
+            path: keyfile.to_owned(),
+            why: Diagnostic::new("no PKCS #8 private key found")
+                .with_hint(format!("convert the key with `openssl pkey -in {}`", keyfile.display())),
+        })?;
         let text = read(certfile)?;
-        let no_certificate = || fault(certfile, &"no certificate in PEM");
+        let no_certificate = || fault(certfile, &"no PEM certificate found");
         let (_, pem) = parse_x509_pem(text.as_bytes()).map_err(|_| no_certificate())?;
         let certificate = pem.parse_x509().map_err(|_| no_certificate())?;
         if certificate.public_key().subject_public_key.data != key.der_bytes() {
-            return Err(fault(keyfile, &format_args!("the key does not belong to {}", certfile.display())));
+            return Err(fault(keyfile, &format_args!("private key does not match certificate {}", certfile.display())));
         }
-        Issuer::from_ca_cert_pem(&text, key).map(Self).map_err(|error| fault(certfile, &error))
+        let issuer = Issuer::from_ca_cert_pem(&text, key).map_err(|error| fault(certfile, &error))?;
+        let expiry = Expiry::of_ca_bundle(certfile, &[pem.contents.as_slice().into()]).ok_or_else(no_certificate)?;
+        Ok(Self { issuer, expiry })
     }
 
     /// Returns a client certificate in PEM, with `name` as its common name. Only the key comes from the request, and
     /// is returned too.
     pub(crate) fn sign(&self, request: &str, name: &str, unix_ms: u64) -> Result<(String, Vec<u8>), &'static str> {
-        const WRONG: &str = "csr is to be a certificate request in PEM: P-256, P-384, Ed25519, or RSA from 2,048 bits";
+        const WRONG: &str =
+            "`csr` must be a PEM certificate request with a P-256, P-384, Ed25519 or RSA (2048+ bits) key";
         let (_, pem) = parse_x509_pem(request.as_bytes()).or(Err(WRONG))?;
         let (_, request) = X509CertificationRequest::from_der(&pem.contents).or(Err(WRONG))?;
         request.verify_signature().or(Err(WRONG))?;
@@ -75,7 +92,7 @@ impl CertificateAuthority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         // The default beginning is in 1975, which suits gateways that start without the time.
         params.not_after = date_time_ymd((1971 + unix_ms / YEAR_MS + YEARS).min(9_999) as i32, 1, 1);
-        let certificate = params.signed_by(&key, &self.0).or(Err("the broker's authority cannot sign"))?;
+        let certificate = params.signed_by(&key, &self.issuer).or(Err("failed to sign the device certificate"))?;
         Ok((certificate.pem(), key.subject_public_key_info()))
     }
 }

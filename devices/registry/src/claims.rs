@@ -9,6 +9,7 @@ use primer_devices::{
     claim::{Claim, ClaimError, ClaimRequest},
     registration::{Registration, SecretHash, Stage},
 };
+use primer_diagnostic::Diagnostic;
 
 use crate::{
     certificates::CertificateAuthority,
@@ -28,7 +29,7 @@ pub(crate) struct Claims {
     host: DeviceHost,
     saver: Arc<Saver>,
     pub(crate) table: KeyedTable,
-    authority: Option<CertificateAuthority>,
+    pub(crate) authority: Option<CertificateAuthority>,
     /// Held during a request, so that no claim exceeds its count.
     turn: Mutex<()>,
 }
@@ -66,7 +67,9 @@ impl Claims {
         let claim = claim.ok_or(ClaimError::NotFound)?;
         let name = match request.device_name.clone().filter(|name| !name.is_empty()) {
             Some(name) => name,
-            None if claim.is_manual => return Err(ClaimError::Failed("the claim needs a deviceName".to_owned())),
+            None if claim.is_manual => {
+                return Err(ClaimError::Failed("`deviceName` is required for claims with manual approval".into()));
+            }
             None => claim.names.replace('*', &hexadecimal(&random().map_err(ClaimError::Failed)?[..8])),
         };
         let unix_ms = self.host.node().backend().clock().common_unix_ms();
@@ -106,9 +109,12 @@ impl Claims {
 
     /// Returns a certificate, and the hash of its key.
     fn sign(&self, request: &str, name: &str, unix_ms: u64) -> Result<(String, String), ClaimError> {
-        let authority = self.authority.as_ref().ok_or("this broker signs no certificates: set devices.ca_certfile");
-        let signed = authority.and_then(|one| one.sign(request, name, unix_ms));
-        let (certificate, key) = signed.map_err(|why| ClaimError::Failed(why.to_owned()))?;
+        let Some(authority) = &self.authority else {
+            let error = Diagnostic::new("certificate signing is not enabled on this broker");
+            return Err(ClaimError::Failed(error.with_hint("set `devices.ca_certfile`")));
+        };
+        let (certificate, key) =
+            authority.sign(request, name, unix_ms).map_err(|why| ClaimError::Failed(why.into()))?;
         Ok((certificate, hexadecimal(&SecretHash::of(&key).0)))
     }
 }

@@ -37,133 +37,133 @@ primer::internal::commands! {
 primer::internal::requests! {
     /// Counts the devices.
     StatDevices {}
-    /// Returns a device with all details. The counters are those of the cluster, or of one `node`.
+    /// Returns the details of a device. Counters cover the whole cluster unless `node` is specified.
     GetDevice { id: String, node: Option<String> }
-    /// Lets a device that waits for approval have its credentials. The answer repeats the request.
+    /// Approves a pending device so that it can receive its credentials. The response echoes the request.
     ApproveDevice { id: String }
-    /// Removes all that the broker knows about a device.
+    /// Deletes a device and all of its data.
     RemoveDevice { id: String }
     /// Lists the claims, without their secrets.
     ListClaims {}
-    /// Deletes a claim. The answer repeats the request.
+    /// Deletes a claim. The response echoes the request.
     DeleteClaim { key: String }
     /// Lists the bans.
     ListBans {}
-    /// Bans `who`, which is a client identifier unless `as` says otherwise, for `seconds` or a day.
+    /// Bans `who` for `seconds` (default: one day). `who` is a client ID unless `as` specifies another kind.
     AddBan { r#as: Option<BanKind>, who: String, reason: Option<String>, seconds: Option<u64> }
-    /// Ends a ban.
+    /// Lifts a ban.
     EndBan { r#as: Option<BanKind>, who: String }
-    /// Returns the twin `name` of a device; by default the classic shadow.
+    /// Returns a device's twin, or its classic shadow if `name` is omitted.
     GetTwin { id: String, name: Option<String> }
-    /// Merges a `document`, which is JSON or a text with JSON, into a twin.
+    /// Merges `document` into a twin. The document is a JSON value or a string containing JSON.
     UpdateTwin { id: String, name: Option<String>, document: Option<Value> }
     /// Deletes a twin.
     DeleteTwin { id: String, name: Option<String> }
     /// Lists up to `max` named twins of a device. `after` is the token from the previous page.
     ListTwins { id: String, after: Option<String>, max: Option<u32> }
-    /// Asks the Sparkplug edge node `GROUP/NODE` to repeat its births.
+    /// Asks the Sparkplug edge node `GROUP/NODE` to republish its birth messages.
     Rebirth { id: String }
-    /// Lists the alarms of this node.
+    /// Lists the active device alarms on this node.
     ListAlarms {}
 }
 
-/// Lists the devices that meet all conditions, in the order of their identifiers.
+/// Lists the devices that match all filters, sorted by ID.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct ListDevices {
-    /// Pattern of identifiers, in which `*` stands for any text.
+    /// Device ID pattern. `*` matches any sequence of characters.
     pub r#match: Option<String>,
-    /// True for only the devices that are online, false for the others.
+    /// Return only online (`true`) or offline (`false`) devices.
     pub online: Option<bool>,
-    /// True for only the registered devices, false for the others.
+    /// Return only registered (`true`) or unregistered (`false`) devices.
     pub registered: Option<bool>,
-    /// True for only the devices that wait for approval.
+    /// If `true`, return only devices that are pending approval.
     pub pending: Option<bool>,
-    /// Group of the ACL file.
+    /// Return only devices in this ACL group.
     pub group: Option<String>,
-    /// `NAME` or `NAME=VALUE`.
+    /// Return only devices with this tag, as `NAME` or `NAME=VALUE`.
     pub tag: Option<String>,
     /// Maximum time since a device was last seen, in seconds.
     pub seen_within_s: Option<u64>,
     /// Minimum time since a device was last seen, in seconds.
     pub silent_for_s: Option<u64>,
-    /// Value of `next` in the previous page.
+    /// Pagination cursor: the `next` value from the previous page.
     pub after: Option<String>,
-    /// Rows of a page: 100 by default, and at most 1,000.
+    /// Maximum number of devices per page. Defaults to 100; must be at most 1,000.
     #[serde(alias = "limit")]
     #[cfg_attr(feature = "openapi", param(rename = "limit"))]
     pub max: Option<usize>,
 }
 
-/// Registers all of the devices, or none.
+/// Registers one or more devices. If any of them is invalid, none are registered.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddDevices {
-    /// Client identifiers, 1 to 1,000.
+    /// Client IDs of the devices to register (1 to 1,000).
     pub ids: Vec<String>,
-    /// User name with which the devices have to connect.
+    /// User name that the devices must connect with.
     pub user: Option<String>,
-    /// Groups of the ACL file.
+    /// ACL groups.
     pub groups: Option<Vec<String>>,
-    /// Notes of operators.
+    /// User-defined key-value tags.
     pub tags: Option<BTreeMap<String, Option<String>>>,
-    /// False for devices that have other credentials, such as certificates.
+    /// Whether to generate a secret (default: `true`). Disable for devices that use certificates or other credentials.
     pub secret: Option<bool>,
 }
 
-/// Changes the given fields of a registered device.
+/// Updates a registered device. Omitted fields are left unchanged.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct UpdateDevice {
-    /// Client identifier. REST has it in the path.
+    /// Client ID. In the REST API, this is a path parameter.
     #[cfg_attr(feature = "openapi", schema(ignore))]
     pub id: String,
-    /// User name. An empty name removes the user.
+    /// User name that the device must connect with. An empty string clears it.
     pub user: Option<String>,
-    /// Groups that replace the present groups.
+    /// ACL groups. Replaces the current list.
     pub groups: Option<Vec<String>>,
     /// Tags to set. `null` removes a tag.
     pub tags: Option<BTreeMap<String, Option<String>>>,
-    /// True for a new secret, false for none.
+    /// `true` generates a new secret; `false` removes the secret.
     pub secret: Option<bool>,
 }
 
-/// Creates a claim, with which new devices register themselves.
+/// Creates a claim, which lets new devices register themselves.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateClaim {
-    /// Pattern of the allowed names, in which `*` stands for any text.
+    /// Pattern that device names must match. `*` matches any sequence of characters.
     pub names: String,
-    /// Maximum number of devices.
+    /// Maximum number of devices that can register with this claim.
     pub count: u64,
-    /// Life of the claim; 7 days by default.
+    /// Lifetime of the claim in seconds. Defaults to 7 days.
     pub seconds: Option<u64>,
-    /// Groups of the new devices.
+    /// ACL groups assigned to new devices.
     pub groups: Option<Vec<String>>,
-    /// `auto`, the default, or `manual`.
+    /// Approval mode: `auto` (default) or `manual`.
     pub approve: Option<String>,
-    /// Key that the firmware has already; random by default.
+    /// Provisioning key, if the firmware already has one. Generated randomly by default.
     pub key: Option<String>,
-    /// Secret that the firmware has already; random by default.
+    /// Provisioning secret, if the firmware already has one. Generated randomly by default.
     pub secret: Option<String>,
 }
 
-/// New devices.
+/// Newly registered devices.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AddedDevices {
-    /// Devices with their secrets, which no later answer has.
+    /// The devices and their secrets. Secrets are returned only once.
     pub devices: Vec<DeviceSecret>,
 }
 
 /// Removed device.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RemovedDevice {
-    /// Client identifier.
+    /// Client ID.
     pub id: String,
     /// Number of retained announcements that were deleted.
     pub cleared: usize,
@@ -173,7 +173,7 @@ pub struct RemovedDevice {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClaimList {
-    /// Claims.
+    /// Provisioning claims, without their secrets.
     pub claims: Vec<ClaimRow>,
 }
 
@@ -184,14 +184,14 @@ pub struct BanList {
     pub bans: Vec<Ban>,
 }
 
-/// Ban that has ended.
+/// Ban that was lifted.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct EndedBan {
-    /// Identifier, name, or address in canonical form.
+    /// Client ID, user name or address, in canonical form.
     pub who: String,
 }
 
-/// Published request for a rebirth.
+/// Sparkplug rebirth request that was published.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RebirthAsked {
     /// Edge node.

@@ -73,7 +73,7 @@ impl DeviceRegistry {
     pub async fn stop(&self) {
         self.service.presences.note_alive();
         if !self.service.saver.durable().await {
-            tracing::warn!("The disk did not take the last changes of the device registry");
+            tracing::warn!("failed to save device registry during shutdown; recent changes may be lost");
         }
     }
 }

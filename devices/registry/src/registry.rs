@@ -11,11 +11,11 @@ use primer_broker::{
     devices::{DeviceHost, DeviceLogin},
 };
 use primer_devices::registration::{Registration, SecretHash, Stage};
+use primer_diagnostic::Diagnostic;
 
 use crate::{limits::share, write_requests::Saver};
 
-const WRONG_SECRET: Denial =
-    (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "check the identifier and the secret of the device");
+const WRONG_SECRET: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "invalid device ID or secret");
 
 /// Bits of a revision that stay until the device is removed. They tell it from a later device with its identifier.
 const LASTING_BITS: u32 = 0xffff_0000;
@@ -111,9 +111,10 @@ impl Registry {
     }
 
     /// Checks that the memory and the disk have room for another device.
-    pub(crate) fn check_room(&self) -> Result<(), String> {
+    pub(crate) fn check_room(&self) -> Result<(), Diagnostic> {
         if self.table.bytes() >= share(&self.host.options(), 4) {
-            return Err("the registry has a quarter of the memory limit or the disk limit: raise the limit".to_owned());
+            return Err(Diagnostic::new("device registry is full (limited to 25% of the memory or disk limit)")
+                .with_hint("increase `--memory-limit` or `--disk-limit`, whichever is lower"));
         }
         check_disk(&self.host)
     }
@@ -185,7 +186,7 @@ impl Registry {
             grant.groups.extend(known.groups);
             grant.revision = Some(known.revision);
         } else if known.is_protected() {
-            return Err((ReasonCode::NOT_AUTHORIZED, "the client identifier belongs to a registered device"));
+            return Err((ReasonCode::NOT_AUTHORIZED, "client ID is reserved for a registered device"));
         }
         Ok(())
     }
@@ -244,19 +245,20 @@ fn is_its_user(known: &Registration, identity: &Identity) -> bool {
 }
 
 /// Checks that the disk takes changes.
-pub(crate) fn check_disk(host: &DeviceHost) -> Result<(), String> {
-    host.node().backend().storage().map_or(Ok(()), |storage| storage.admits().map_err(|why| why.to_string()))
+pub(crate) fn check_disk(host: &DeviceHost) -> Result<(), Diagnostic> {
+    host.node().backend().storage().map_or(Ok(()), |storage| storage.admits().map_err(Diagnostic::from))
 }
 
 /// Returns random bytes of the system.
-pub(crate) fn random() -> Result<[u8; 32], String> {
+pub(crate) fn random() -> Result<[u8; 32], Diagnostic> {
     let mut bytes = [0; 32];
-    primer::internal::system::fill_secret(&mut bytes).map_err(|_| "the system gives no random bytes".to_owned())?;
+    primer::internal::system::fill_secret(&mut bytes)
+        .map_err(|_| "failed to get random bytes from the operating system")?;
     Ok(bytes)
 }
 
 /// Makes all logins of a device void. With `has_secret`, the device gets a new secret, which is returned.
-pub(crate) fn renew(registration: &mut Registration, has_secret: bool) -> Result<Option<String>, String> {
+pub(crate) fn renew(registration: &mut Registration, has_secret: bool) -> Result<Option<String>, Diagnostic> {
     let [a, b, c, d, ..] = random()?;
     let random_bits = u32::from_le_bytes([a, b, c, d]);
     let before = if registration.revision == 0 { random_bits } else { registration.revision };

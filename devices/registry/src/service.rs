@@ -21,6 +21,7 @@ use primer_devices::{
     registration::is_id,
     sparkplug,
 };
+use primer_diagnostic::{Diagnostic, Hint};
 
 use crate::{
     certificates::CertificateAuthority, claims::Claims, limits::PROVISION_S, options::RegistryOptions,
@@ -72,7 +73,10 @@ impl Service {
         let result = self.claims.redeem(&self.registry, &self.presences, identity.peer.ip(), payload);
         match &result {
             Ok((name, _)) => self.host.note_change(identity, &format!("claim {name}")),
-            Err(error) => self.host.note_refusal(identity, &format_args!("claim: {error}")),
+            Err(error) => {
+                let hint = error.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
+                self.host.note_refusal(identity, &format_args!("device provisioning failed: {error}{hint}"));
+            }
         }
         let host = self.host.clone();
         let client_id = Arc::clone(&identity.client_id);
@@ -80,7 +84,10 @@ impl Service {
         let confirmed = Arc::clone(&confirmation);
         let has_changed = result.is_ok();
         let answer = move |is_durable: bool| {
-            let failure = || Err(ClaimError::Failed("the broker's disk takes no writes: ask again later".to_owned()));
+            let failure = || {
+                let error = Diagnostic::new("failed to write the device registration to disk");
+                Err(ClaimError::Failed(error.with_hint("try again later")))
+            };
             let result = if is_durable { result } else { failure() };
             let response = claim::response(result.as_ref().map(|(name, credentials)| (&**name, &**credentials)));
             host.send_to(&client_id, PROVISION_RESPONSE, &response);
@@ -139,7 +146,7 @@ impl DeviceService for Service {
             address.ip(),
         ) {
             true => Ok(()),
-            false => Err((ReasonCode::CONNECTION_RATE_EXCEEDED, "another device has this client identifier")),
+            false => Err((ReasonCode::CONNECTION_RATE_EXCEEDED, "client ID is in use by another device")),
         }
     }
 

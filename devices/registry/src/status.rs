@@ -4,168 +4,168 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// State of a device's registration.
+/// Registration status of a device.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Enrolment {
-    /// Not registered: the broker has only seen the client.
+    /// Has connected, but is not registered.
     #[default]
     Seen,
     /// Added by an operator.
     Added,
-    /// Registered by a claim.
+    /// Self-registered with a claim.
     Claimed,
-    /// Has sent a claim, and waits for an operator's approval.
+    /// Submitted a claim and is waiting for an operator to approve it.
     Pending,
 }
 
-/// Device in a list.
+/// Summary of a device.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeviceRow {
-    /// Client identifier.
+    /// Client ID.
     pub id: String,
-    /// State of the registration.
+    /// Registration status.
     pub enrolment: Enrolment,
-    /// True while the device counts as connected.
+    /// Whether the device is considered online.
     pub online: bool,
-    /// Number of the presence, which rises with each change of `online`; 0 for a device that has never connected.
+    /// Presence sequence number, which increases whenever `online` changes. 0 if the device has never connected.
     pub number: u64,
-    /// Time of the last change of `online`.
+    /// When `online` last changed, in Unix milliseconds.
     pub since: Option<u64>,
-    /// Time of the first connection.
+    /// When the device first connected, in Unix milliseconds.
     pub first_seen: Option<u64>,
-    /// End of the last connection; the present time for a device that is online.
+    /// When the device last disconnected, in Unix milliseconds. The current time if the device is online.
     pub last_seen: Option<u64>,
-    /// Reason for the end of the last connection.
+    /// Reason for the last disconnect.
     pub reason: Option<String>,
     /// Address and port of the last connection.
     pub address: Option<String>,
-    /// Name of the node of the last connection, in a cluster.
+    /// Cluster node that the device last connected to.
     pub node: Option<String>,
-    /// Version of MQTT: `3.1`, `3.1.1` or `5.0`.
+    /// MQTT version: `3.1`, `3.1.1` or `5.0`.
     pub version: Option<String>,
     /// User name.
     pub user: Option<String>,
-    /// True if the device has a secret.
+    /// Whether the device has a secret.
     pub has_secret: bool,
-    /// Key of the claim by which the device has come.
+    /// Key of the claim that the device registered with.
     pub claim: Option<String>,
-    /// Groups of the ACL file.
+    /// ACL groups.
     pub groups: Vec<String>,
-    /// Notes of operators.
+    /// User-defined key-value tags.
     pub tags: BTreeMap<String, String>,
-    /// True if the client identifier is banned.
+    /// Whether the client ID is banned.
     pub banned: bool,
 }
 
-/// Page of devices, in the order of their identifiers.
+/// One page of devices, sorted by ID.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DevicePage {
     /// Devices.
     pub devices: Vec<DeviceRow>,
-    /// Value of `after` for the next page; missing on the last page.
+    /// Cursor to pass as `after` to get the next page. Null on the last page.
     pub next: Option<String>,
 }
 
-/// Numbers of devices.
+/// Device counts by status.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeviceCounts {
-    /// Devices that are registered.
+    /// Number of registered devices.
     pub registered: u64,
-    /// Devices that wait for approval.
+    /// Number of devices pending approval.
     pub pending: u64,
-    /// Devices that are online, registered or not.
+    /// Number of online devices, including unregistered ones.
     pub online: u64,
-    /// Devices that have been online, and are not now.
+    /// Number of devices that have connected before but are now offline.
     pub offline: u64,
-    /// True if the broker keeps twins.
+    /// Whether device twins are enabled.
     pub has_twins: bool,
 }
 
-/// Device with all details.
+/// Detailed information about a device.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeviceDetails {
-    /// Row of the device.
+    /// Device summary.
     #[serde(flatten)]
     pub row: DeviceRow,
-    /// Connections since the start of each node.
+    /// Number of connections since each node started.
     pub connects: u64,
-    /// Refused connections since the start of each node.
+    /// Number of refused connections since each node started.
     pub refusals: u64,
-    /// Messages that the device has published since the start of each node.
+    /// Number of messages published by the device since each node started.
     pub messages: u64,
-    /// Bytes from and to the device since the start of each node.
+    /// Bytes sent and received since each node started.
     pub bytes: u64,
-    /// Nodes that do not answer, and whose counts are missing.
+    /// Nodes that did not respond and are not included in the counters.
     #[serde(default)]
     pub missing: Vec<String>,
-    /// Products that the device has announced by Home Assistant's discovery or in a Sparkplug birth.
+    /// Products that the device announced through Home Assistant discovery or a Sparkplug birth message.
     pub products: Vec<Product>,
-    /// Names of the device's twins; an empty name for the classic shadow.
+    /// Names of the device's twins. The classic shadow has an empty name.
     pub twins: Vec<String>,
 }
 
-/// Product, as a device describes it.
+/// Product information reported by a device.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Product {
-    /// Name for people.
+    /// Display name.
     pub name: Option<String>,
     /// Manufacturer.
     pub manufacturer: Option<String>,
     /// Model.
     pub model: Option<String>,
-    /// Version of the firmware.
+    /// Firmware version.
     pub firmware: Option<String>,
-    /// Topics of the retained messages with the description.
+    /// Topics of the retained messages that describe the product.
     pub topics: Vec<String>,
 }
 
-/// Credentials of a device that was added or changed.
+/// Credentials of a newly created or updated device.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeviceSecret {
-    /// Client identifier.
+    /// Client ID.
     pub id: String,
-    /// New secret. The broker keeps only its hash.
+    /// New secret. The broker stores only its hash.
     pub secret: Option<String>,
 }
 
-/// Claim.
+/// Provisioning claim, which lets new devices register themselves.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClaimRow {
     /// Key that the firmware sends as `provisionDeviceKey`.
     pub key: String,
-    /// Secret that the firmware sends as `provisionDeviceSecret`; only in the answer to the creation.
+    /// Secret that the firmware sends as `provisionDeviceSecret`. Returned only when the claim is created.
     pub secret: Option<String>,
-    /// Pattern of the allowed names, in which `*` stands for any text.
+    /// Pattern that device names must match. `*` matches any sequence of characters.
     pub names: String,
-    /// Maximum number of devices.
+    /// Maximum number of devices that can register with this claim.
     pub count: u64,
-    /// Number of registered devices that have come by the claim.
+    /// Number of devices currently registered with this claim.
     pub used: u64,
-    /// End.
+    /// When the claim expires, in Unix milliseconds.
     pub until: u64,
-    /// Groups of the new devices.
+    /// ACL groups assigned to new devices.
     pub groups: Vec<String>,
-    /// `auto` or `manual`.
+    /// Approval mode: `auto` or `manual`.
     pub approve: String,
 }
 
-/// Answer about a twin, as over HTTP at AWS.
+/// Response to a twin request, modeled on the AWS IoT Device Shadow REST API.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TwinAnswer {
-    /// HTTP status.
+    /// HTTP status code.
     pub status: u16,
-    /// Name of the error, for the header `x-amzn-ErrorType`.
+    /// Error type, as sent in the `x-amzn-ErrorType` header.
     pub error_type: Option<String>,
-    /// Document of the shadow service.
+    /// Shadow document or error document.
     pub body: serde_json::Value,
 }

@@ -1,7 +1,6 @@
 //! Chat server. Start it with `cargo run -p primer-examples --bin chat -- 7000` and connect any number of clients with
-//! `nc localhost 7000`. The first line that a client sends is the name of the guest, and `/room NAME` moves to another
-//! room. Each room is a topic. Its latest lines are also kept in a queue that drops the oldest line, and new guests see
-//! the content of that queue.
+//! `nc localhost 7000`. The first line from a client is the guest's name, and `/room NAME` switches rooms. Each room
+//! is a topic. Recent messages are also kept in a bounded queue, so that new guests can see the history.
 
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -17,7 +16,7 @@ async fn main() -> anyhow::Result<()> {
     let history = Definition { max_messages: 10, overflow: Full::DropOldest, ..Definition::default() };
     let node = Node::builder().queue("history/+", history).start().await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
-    println!("chat on {}", listener.local_addr()?);
+    println!("listening on {}", listener.local_addr()?);
     loop {
         tokio::select! {
             accepted = listener.accept() => {
@@ -31,7 +30,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Connected guest and the room that the guest is in.
+/// A connected guest and their current room.
 struct Guest {
     node: Node,
     name: String,
@@ -45,7 +44,7 @@ impl Guest {
         Ok(Self { node, name, room: room.to_owned(), lines })
     }
 
-    /// Returns the latest lines of the room.
+    /// Returns the room's recent messages.
     async fn history(&self) -> anyhow::Result<Vec<String>> {
         let queue = self.node.queue(&format!("history/{}", self.room))?;
         let page = queue.browse(&Browse { messages_max: 10, ..Browse::default() }).await;

@@ -1,7 +1,7 @@
-//! Cluster of programs: three processes share a queue of jobs and a log of results. One is killed while it works, and
+//! Embedded cluster: three processes share a job queue and a result log. One is killed partway through, and
 //! the other two finish all jobs.
 //!
-//! Without arguments, the program is the first member, and starts the two workers as processes of its own.
+//! When run without arguments, the program becomes the first member and spawns two workers as child processes.
 
 use std::{
     collections::BTreeSet,
@@ -25,7 +25,7 @@ async fn main() -> anyhow::Result<()> {
     }
 }
 
-/// Starts a member of the cluster. All members get the same line: the secret and their addresses.
+/// Starts a cluster member. All members use the same join string, which holds the secret and their addresses.
 async fn join(directory: &Path, address: &str, line: &str) -> anyhow::Result<Node> {
     Ok(Node::builder().data_dir(directory).cluster_bind(address.parse()?).join(line).start().await?)
 }
@@ -35,8 +35,8 @@ async fn work(node: Node) -> anyhow::Result<()> {
     let results = node.create_log("results", LogDefinition::default()).await?;
     let mut jobs = node.queue("jobs")?.consume(1)?;
     while let Some(job) = jobs.next().await {
-        tokio::time::sleep(Duration::from_millis(20)).await; // the work
-        // A job that is dropped without an acknowledgement is delivered again.
+        tokio::time::sleep(Duration::from_millis(20)).await; // simulate work
+        // A job that is dropped without being acknowledged is redelivered.
         if results.append(job.payload().to_vec()).await.is_ok() {
             job.ack().ok();
         }
@@ -44,7 +44,7 @@ async fn work(node: Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Pushes the jobs, reads the results, and kills a worker on the way.
+/// Pushes the jobs, reads the results, and kills a worker halfway through.
 async fn lead() -> anyhow::Result<()> {
     let directory = std::env::temp_dir().join(format!("primer-cluster-{}", std::process::id()));
     let addresses = [free_address()?, free_address()?, free_address()?];
@@ -56,10 +56,10 @@ async fn lead() -> anyhow::Result<()> {
     let results = node.create_log("results", LogDefinition::default()).await?;
     let jobs = node.queue("jobs")?;
     for job in 0..JOBS {
-        jobs.push(format!("job {job}")).await?; // two processes have the job now
+        jobs.push(format!("job {job}")).await?; // the job is now stored by two processes
     }
 
-    // A job is done at least once: the killed worker may have appended a result without acknowledging its job.
+    // Delivery is at least once: the killed worker may have appended a result without acknowledging its job.
     let mut done = BTreeSet::new();
     let mut reader = results.follow(Start::Earliest).await?;
     while done.len() < JOBS {
@@ -77,7 +77,7 @@ async fn lead() -> anyhow::Result<()> {
     Ok(std::fs::remove_dir_all(directory)?)
 }
 
-/// Process of a worker. Dropping it kills the process, as `kill -9` does.
+/// A worker process. Dropping it kills the process with SIGKILL.
 struct Worker(Child);
 
 impl Worker {
@@ -91,7 +91,7 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // The process may have ended already.
+        // The process may have already exited.
         self.0.kill().ok();
         self.0.wait().ok();
     }

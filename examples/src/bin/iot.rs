@@ -1,6 +1,6 @@
 //! MQTT gateway: `cargo run -p primer-examples --bin iot -- 1883`. Devices publish `sensors/DEVICE/temperature` over
-//! MQTT. The readings go to a queue, and the program handles the readings of each device in order. With a data
-//! directory as the second argument the queue survives a restart. Readings above 80 C raise `alarms/DEVICE`.
+//! MQTT. The readings go to a queue, and the program handles the readings of each device in order. Pass a data
+//! directory as the second argument to persist the queue. Readings above 80 C raise `alarms/DEVICE`.
 
 use std::{net::Ipv4Addr, path::PathBuf, time::Duration};
 
@@ -19,7 +19,7 @@ async fn main() -> anyhow::Result<()> {
     let readings = Definition {
         bind: vec!["sensors/+/temperature".to_owned()],
         by_key: true,
-        key: KeyOf::Topic, // handle the readings of a device in order
+        key: KeyOf::Topic, // process each device's readings in order
         ..Definition::default()
     };
     let options = Options {
@@ -29,7 +29,7 @@ async fn main() -> anyhow::Result<()> {
         ..Options::default()
     };
     let broker = Broker::start(options, Anonymous, Open)?;
-    println!("devices may come to {:?}", broker.addresses());
+    println!("listening on {:?}", broker.addresses());
     let handlers: Vec<_> = (0..2).map(|_| tokio::spawn(handle(broker.node()))).collect();
     tokio::signal::ctrl_c().await?;
     broker.shutdown(Duration::from_secs(2)).await;
@@ -47,13 +47,13 @@ async fn handle(node: Node) -> anyhow::Result<()> {
         match reading.text().map(str::parse::<f64>) {
             Some(Ok(celsius)) => {
                 if celsius > 80.0 {
-                    // MQTT subscribers receive the alarm, also those that subscribe later: it is retained.
+                    // The alarm is retained, so MQTT clients that subscribe later also receive it.
                     let alarm = Message::new(format!("{celsius} C")).topic(format!("alarms/{device}")).retain(true);
                     node.publish(alarm).await?;
                 }
                 reading.ack()?
             }
-            _ => reading.reject("no number")?, // kept in $dead/readings for inspection
+            _ => reading.reject("not a number")?, // kept in $dead/readings for inspection
         };
     }
     Ok(())

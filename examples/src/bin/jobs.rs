@@ -1,4 +1,4 @@
-//! Job queue: three workers share a queue. A failed job is retried and finally becomes a dead letter. A job can also
+//! Job queue: three workers share a queue. A failed job is retried and eventually becomes a dead letter. A job can also
 //! return a result to the caller.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ async fn main() -> anyhow::Result<()> {
 
     // A job with a result: `call` waits for the reply.
     let answer = jobs.call("add 19 and 23", Duration::from_secs(5)).await?;
-    println!("19 and 23 are {}", answer.text().unwrap_or("no text"));
+    println!("19 + 23 = {}", answer.text().unwrap_or("(invalid UTF-8)"));
 
     while jobs.info().messages > 0 {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -28,7 +28,7 @@ async fn main() -> anyhow::Result<()> {
     let dead = node.dead_letters("jobs")?.browse(&Browse { messages_max: 10, ..Browse::default() }).await;
     for seen in &dead.messages {
         let why = seen.envelope.dead_letter().map_or("", |letter| letter.reason);
-        println!("given up: {} ({why})", seen.envelope.text().unwrap_or_default());
+        println!("dead letter: {} ({why})", seen.envelope.text().unwrap_or_default());
     }
     node.shutdown(Duration::from_secs(5)).await;
     for worker in workers {
@@ -43,7 +43,7 @@ async fn work(number: u32, jobs: Queue) -> anyhow::Result<()> {
     while let Some(job) = consumer.next().await {
         let text = job.text().unwrap_or_default().to_owned();
         if text.starts_with("divide by zero") {
-            println!("worker {number}: {text} fails, attempt {}", job.attempt());
+            println!("worker {number}: {text} failed on attempt {}", job.attempt());
             job.nack(Duration::from_millis(20))?; // retry a little later
         } else if let Some(numbers) = text.strip_prefix("add ") {
             let sum: i64 = numbers.split(" and ").filter_map(|number| number.parse::<i64>().ok()).sum();

@@ -24,7 +24,7 @@ async fn main() -> anyhow::Result<()> {
     }
     node.publish(Message::new("open").topic("house/door")).await?;
 
-    // The queue keeps the messages of its topics until a consumer takes them.
+    // The queue holds messages from its bound topics until they are consumed.
     let recorder = node.queue("recorder")?.group("default")?;
     let mut sum = 0.0;
     let readings = recorder.pull(10, Duration::from_secs(1)).await?;

@@ -68,7 +68,7 @@ fn target_of(topic: &ImmutableString) -> Fallible<Target> {
     checked_topic(topic)?;
     // The topic may be the response topic of a client.
     if address::Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators()) {
-        return Err(format!("{:?} is one of the broker's own queues: name it in `enqueue`", cut(topic)).into());
+        return Err(format!("cannot publish to internal queue {:?} (hint: use `enqueue` instead)", cut(topic)).into());
     }
     if let Some(queue) = topic.strip_prefix(QUEUE) {
         checked_queue(queue)?;
@@ -78,7 +78,7 @@ fn target_of(topic: &ImmutableString) -> Fallible<Target> {
 }
 
 fn checked_queue(queue: &str) -> Fallible<()> {
-    name::check(queue).map_err(|error| format!("the queue {:?}: {error}", cut(queue)).into())
+    name::check(queue).map_err(|error| format!("invalid queue name {:?}: {error}", cut(queue)).into())
 }
 
 fn put_publish(ctx: &NativeCallContext<'_>, message: Msg) -> Fallible<()> {
@@ -104,7 +104,7 @@ fn queue_message(ctx: &NativeCallContext<'_>, queue: &str, value: &Dynamic) -> F
 }
 
 fn unknown_option(name: &str, allowed: &str) -> Box<EvalAltResult> {
-    format!("there is no option {:?}: {allowed} are allowed", cut(name)).into()
+    format!("unknown option {:?}, expected one of: {allowed}", cut(name)).into()
 }
 
 fn only_at(ctx: &NativeCallContext<'_>, stage: Stage, outcome: Verdict) -> Fallible<Outcome> {
@@ -115,7 +115,7 @@ fn only_at(ctx: &NativeCallContext<'_>, stage: Stage, outcome: Verdict) -> Falli
         Stage::Queued => ("queued", "ingress"),
         Stage::Ingress => ("ingress", "queued"),
     };
-    Err(format!("{} is for rules of stage \"{is}\", and this rule is of stage \"{other}\"", ctx.fn_name()).into())
+    Err(format!("`{}` is only available in {is} rules, not in {other} rules", ctx.fn_name()).into())
 }
 
 fn short(reason: &str) -> String {
@@ -127,7 +127,7 @@ fn short(reason: &str) -> String {
 pub(crate) mod output_functions {
     use super::*;
 
-    /// Publishes a message to its topic. The topic `$queue/NAME` puts the message into that queue.
+    /// Publishes a message to its topic. Publishing to `$queue/NAME` adds the message to that queue.
     #[rhai_fn(name = "publish", return_raw)]
     pub fn publish_message(ctx: NativeCallContext, message: Msg) -> Fallible<()> {
         put_publish(&ctx, message)
@@ -154,12 +154,12 @@ pub(crate) mod output_functions {
                 "qos" => message.content_mut().qos = qos_of(value)?,
                 "retain" => {
                     let is =
-                        value.as_bool().map_err(|_| format!("retain is true or false, and not {}", shown(value)))?;
+                        value.as_bool().map_err(|_| format!("`retain` must be true or false, got {}", shown(value)))?;
                     message.content_mut().retain = is;
                 }
                 "ttl" => message.content_mut().ttl = ttl_of(value)?,
                 "headers" => {
-                    let map = value.read_lock::<Map>().ok_or("headers are a map")?.clone();
+                    let map = value.read_lock::<Map>().ok_or("`headers` must be a map")?.clone();
                     crate::builtins::properties::property_functions::set_headers(&mut message, map)?;
                 }
                 "content_type" => {
@@ -172,15 +172,15 @@ pub(crate) mod output_functions {
         put_publish(&ctx, message)
     }
 
-    /// Puts a message or a payload into a queue. A payload gets the topic `$queue/NAME`.
+    /// Adds a message or a payload to a queue. A bare payload gets the topic `$queue/NAME`.
     #[rhai_fn(name = "enqueue", return_raw)]
     pub fn enqueue_value(ctx: NativeCallContext, queue: ImmutableString, message: Dynamic) -> Fallible<()> {
         let message = queue_message(&ctx, &queue, &message)?;
         put_enqueue(&ctx, &queue, message, None)
     }
 
-    /// Puts a message or a payload into a queue, with options that override the values of the message: `#{delay: "5s",
-    /// ttl: "1h", priority: 7, key: "pump-3", id: "order-17"}`.
+    /// Enqueues with options that override the message's own values: `#{delay: "5s", ttl: "1h", priority: 7, key:
+    /// "pump-3", id: "order-17"}`.
     #[rhai_fn(name = "enqueue", return_raw)]
     pub fn enqueue_with(
         ctx: NativeCallContext,
@@ -195,21 +195,22 @@ pub(crate) mod output_functions {
                 "delay" => delay = Some(duration::of(value)?),
                 "ttl" => message.content_mut().ttl = ttl_of(value)?,
                 "priority" => message.content_mut().priority = priority_of(value)?,
-                "key" => message.content_mut().key = bytes_of("a key", value)?,
-                "id" => message.content_mut().id = bytes_of("an identifier", value)?,
+                "key" => message.content_mut().key = bytes_of("`key`", value)?,
+                "id" => message.content_mut().id = bytes_of("`id`", value)?,
                 _ => return Err(unknown_option(name, "delay, ttl, priority, key, id")),
             }
         }
         put_enqueue(&ctx, &queue, message, delay)
     }
 
-    /// Appends a message to a log. `message(topic, payload)` makes one from a payload.
+    /// Appends a message to a log. To append a bare payload, wrap it in `message(topic, payload)`.
     #[rhai_fn(return_raw)]
     pub fn append(ctx: NativeCallContext, log: ImmutableString, message: Dynamic) -> Fallible<()> {
-        name::check(&log).map_err(|error| format!("the log {:?}: {error}", cut(&log)))?;
-        let message = message
-            .try_cast::<Msg>()
-            .ok_or("append takes a message for a log: make one with message(topic, payload), or join strings with +")?;
+        name::check(&log).map_err(|error| format!("invalid log name {:?}: {error}", cut(&log)))?;
+        let message = message.try_cast::<Msg>().ok_or(
+            "`append` writes to a log and requires a message (hint: create one with `message(topic, \
+                payload)`, or use `+` to concatenate strings)",
+        )?;
         with_call(&ctx, |call| {
             call.output(Target::Queue(format!("{LOG}{log}")), message, ctx.call_position()).map(|_| ())
         })?
@@ -227,42 +228,39 @@ pub(crate) mod output_functions {
 pub(crate) mod verdict_functions {
     use super::*;
 
-    /// Delivers the message again after one second. Only for stage `queued`.
+    /// Redelivers the message after one second. `queued` rules only.
     #[rhai_fn(name = "retry", return_raw)]
     pub fn retry_soon(ctx: NativeCallContext) -> Fallible<Outcome> {
         only_at(&ctx, Stage::Queued, Verdict::Retry(RETRY_DEFAULT))
     }
 
-    /// Delivers the message again after a delay. Only for stage `queued`.
+    /// Redelivers the message after a delay. `queued` rules only.
     #[rhai_fn(name = "retry", return_raw)]
     pub fn retry_after(ctx: NativeCallContext, delay: Dynamic) -> Fallible<Outcome> {
         only_at(&ctx, Stage::Queued, Verdict::Retry(duration::of(&delay)?))
     }
 
-    /// Moves the message to the dead letters of its queue, with the reason in the header `primer-reason`. Only for
-    /// stage `queued`.
+    /// Moves the message to the dead-letter queue and stores the reason in the `primer-reason` header. `queued` rules
+    /// only.
     #[rhai_fn(return_raw)]
     pub fn dead_letter(ctx: NativeCallContext, reason: ImmutableString) -> Fallible<Outcome> {
         only_at(&ctx, Stage::Queued, Verdict::DeadLetter(short(&reason)))
     }
 
-    /// Refuses the message with reason code 0x83. Only for stage `ingress`. MQTT 3.1.1 has no such response, so clients
-    /// of that version are disconnected.
+    /// Rejects the publish with reason code 0x83. MQTT 3.1.1 has no negative acknowledgment, so those clients are
+    /// disconnected. `ingress` rules only.
     #[rhai_fn(name = "refuse", return_raw)]
     pub fn refuse(ctx: NativeCallContext, reason: ImmutableString) -> Fallible<Outcome> {
         only_at(&ctx, Stage::Ingress, Verdict::Refuse(REFUSAL_DEFAULT, short(&reason)))
     }
 
-    /// Refuses the message with the given reason code: 0x80 (unspecified), 0x83 (implementation specific), 0x87 (not
+    /// Rejects the publish with the given reason code: 0x80 (unspecified), 0x83 (implementation specific), 0x87 (not
     /// authorized), 0x90 (topic name), 0x97 (quota) or 0x99 (payload format).
     #[rhai_fn(name = "refuse", return_raw)]
     pub fn refuse_with(ctx: NativeCallContext, reason: ImmutableString, code: i64) -> Fallible<Outcome> {
         match u8::try_from(code).ok().filter(|code| REFUSALS.contains(code)) {
             Some(code) => only_at(&ctx, Stage::Ingress, Verdict::Refuse(code, short(&reason))),
-            None => {
-                Err(format!("{code:#04x} is not a reason to refuse with: 0x80, 0x83, 0x87, 0x90, 0x97, 0x99 are")
-                    .into())
-            }
+            None => Err(format!("reason code must be 0x80, 0x83, 0x87, 0x90, 0x97 or 0x99, got {code:#04x}").into()),
         }
     }
 

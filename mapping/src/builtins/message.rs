@@ -32,12 +32,14 @@ pub(super) fn payload_of(value: &Dynamic) -> Fallible<Arc<[u8]>> {
         return Ok(Arc::clone(&message.content().payload));
     }
     if value.is_map() || value.is_array() {
-        return Ok(values::to_json(value).map_err(|error| format!("as JSON: {error}"))?.into());
+        return Ok(values::to_json(value)
+            .map_err(|error| format!("failed to encode payload as JSON: {error}"))?
+            .into());
     }
     if let Some(text) = values::scalar_text(value) {
         return Ok(text.into_bytes().into());
     }
-    Err(format!("{} cannot be a payload: give a text (\"\" for none), a blob, a map or an array", shown(value)).into())
+    Err(format!("payload must be a string, blob, map, array, number or boolean, got {}", shown(value)).into())
 }
 
 /// Checks that rules may publish to a topic.
@@ -45,7 +47,7 @@ pub(super) fn payload_of(value: &Dynamic) -> Fallible<Arc<[u8]>> {
 /// # Errors
 /// The topic is invalid or reserved for the node. The message contains the topic.
 pub(super) fn checked_topic(name: &ImmutableString) -> Fallible<()> {
-    topic::check_topic(name).map_err(|error| format!("the topic {:?} {error}", cut(name)))?;
+    topic::check_topic(name).map_err(|error| format!("invalid topic {:?}: {error}", cut(name)))?;
     // Applies to the topic of a delayed publish as well.
     let own = |topic: &str| {
         let is_own = |prefix: &&str| topic.starts_with(*prefix) || *topic == prefix[..prefix.len() - 1];
@@ -53,9 +55,7 @@ pub(super) fn checked_topic(name: &ImmutableString) -> Fallible<()> {
     };
     let later = name.strip_prefix(DELAYED).and_then(|rest| rest.split_once('/')).map(|(_, topic)| topic);
     match own(name).or_else(|| later.and_then(own)) {
-        Some(prefix) => {
-            Err(format!("the topic {:?} cannot be published to: {prefix} is the node's own", cut(name)).into())
-        }
+        Some(prefix) => Err(format!("cannot publish to {:?}: the {prefix} prefix is reserved", cut(name)).into()),
         None => Ok(()),
     }
 }
@@ -82,7 +82,7 @@ pub(super) fn bytes_of(what: &str, value: &Dynamic) -> Fallible<Option<Arc<[u8]>
     if let Some(digits) = values::number_text(value) {
         return Ok(Some(digits.into_bytes().into()));
     }
-    Err(format!("{what} is a text, a blob or a number, and not {}", shown(value)).into())
+    Err(format!("{what} must be a string, blob or number, got {}", shown(value)).into())
 }
 
 fn text_or_blob(bytes: Option<&Arc<[u8]>>) -> Dynamic {
@@ -102,14 +102,14 @@ pub(super) fn priority_of(value: &Dynamic) -> Fallible<Option<u8>> {
     }
     match values::as_int(value).and_then(|priority| u8::try_from(priority).ok()) {
         Some(priority @ 0..=9) => Ok(Some(priority)),
-        _ => Err(format!("a priority is 0 to 9, and not {}", shown(value)).into()),
+        _ => Err(format!("priority must be between 0 and 9, got {}", shown(value)).into()),
     }
 }
 
 pub(super) fn qos_of(value: &Dynamic) -> Fallible<u8> {
     match values::as_int(value) {
         Some(qos @ 0..=2) => Ok(qos as u8),
-        _ => Err(format!("a QoS is 0, 1 or 2, and not {}", shown(value)).into()),
+        _ => Err(format!("QoS must be 0, 1 or 2, got {}", shown(value)).into()),
     }
 }
 
@@ -135,7 +135,8 @@ fn level_range(topic: &str, index: i64) -> Option<std::ops::Range<usize>> {
     Some(start..start + level.len())
 }
 
-/// Returns true if every parser reads the payload as `encoded`: it has no leniencies such as `nan`, and no duplicate key.
+/// Returns true if every parser reads the payload as `encoded`: it has no leniencies such as `nan`, and no duplicate
+/// key.
 fn is_strict_json(payload: &[u8], encoded: &[u8]) -> bool {
     let members = |json: &[u8]| {
         let (mut count, mut is_in_string, mut is_escaped) = (0, false, false);
@@ -172,8 +173,8 @@ fn set_encoded(
 pub(crate) mod message_functions {
     use super::*;
 
-    /// Creates a message with QoS 1, not retained, without properties. Client, user and time are those of the message
-    /// that the rule is called with.
+    /// Creates a message with QoS 1, no retain flag and no properties. It inherits the client, user and time of the
+    /// current message.
     #[rhai_fn(return_raw)]
     pub fn message(ctx: NativeCallContext, topic: ImmutableString, payload: Dynamic) -> Fallible<Msg> {
         checked_topic(&topic)?;
@@ -186,7 +187,7 @@ pub(crate) mod message_functions {
         Ok(Msg::new(Content { topic, payload, qos: 1, origin, ..Content::default() }))
     }
 
-    /// Topic of the message. Can be set.
+    /// The topic. Writable.
     #[rhai_fn(get = "topic", pure)]
     pub fn topic(msg: &mut Msg) -> ImmutableString {
         msg.content().topic.clone()
@@ -199,7 +200,7 @@ pub(crate) mod message_functions {
         Ok(())
     }
 
-    /// Levels of the topic, as an array of texts. Can be set, also by element: `msg.levels[1] = "x"`.
+    /// The topic levels, as an array of strings. Writable, including single elements: `msg.levels[1] = "x"`.
     #[rhai_fn(get = "levels", pure)]
     pub fn levels(msg: &mut Msg) -> Array {
         msg.content().topic.split('/').map(text_value).collect()
@@ -215,7 +216,7 @@ pub(crate) mod message_functions {
             match level.read_lock::<ImmutableString>() {
                 Some(level) => topic.push_str(&level),
                 None => {
-                    let wrong = || format!("a level is a text, and not {}", shown(level));
+                    let wrong = || format!("topic level must be a string or number, got {}", shown(level));
                     topic.push_str(&values::number_text(level).ok_or_else(wrong)?);
                 }
             }
@@ -223,20 +224,19 @@ pub(crate) mod message_functions {
         set_topic(msg, topic.into())
     }
 
-    /// Returns one level of the topic, or `()` if there is none. The first level is 0; negative numbers count from the
-    /// end, so `msg.level(-1)` is the last level.
+    /// Returns one topic level, or `()` if the index is out of range. The first level is 0, and the last is -1.
     #[rhai_fn(pure)]
     pub fn level(msg: &mut Msg, index: i64) -> Dynamic {
         let topic = &msg.content().topic;
         level_range(topic, index).map_or(Dynamic::UNIT, |range| topic[range].into())
     }
 
-    /// Replaces one level of the topic. The text may contain several levels, or be empty.
+    /// Replaces one topic level. The replacement can be empty or contain several levels.
     #[rhai_fn(return_raw)]
     pub fn set_level(msg: &mut Msg, index: i64, text: ImmutableString) -> Fallible<()> {
         let topic = &msg.content().topic;
         let Some(range) = level_range(topic, index) else {
-            return Err(format!("the topic {:?} has no level {index}", cut(topic)).into());
+            return Err(format!("topic {:?} has no level {index}", cut(topic)).into());
         };
         let mut changed = String::with_capacity(topic.len() + text.len());
         changed.push_str(&topic[..range.start]);
@@ -245,7 +245,7 @@ pub(crate) mod message_functions {
         set_topic(msg, changed.into())
     }
 
-    /// Payload as a blob. Can be set, also to a text.
+    /// The payload as a blob. Writable; also accepts a string.
     #[rhai_fn(get = "payload", pure, return_raw)]
     pub fn payload(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<Blob> {
         charge(&ctx, msg.content().payload.len())?;
@@ -260,7 +260,7 @@ pub(crate) mod message_functions {
         Ok(())
     }
 
-    /// Payload as text, without NUL bytes at its end. A payload that is not UTF-8 is an error. Can be set.
+    /// The payload as a string, without trailing NUL bytes. Fails if it is not valid UTF-8. Writable.
     #[rhai_fn(get = "text", pure, return_raw)]
     pub fn text(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<ImmutableString> {
         let payload = &msg.content().payload;
@@ -270,7 +270,7 @@ pub(crate) mod message_functions {
             Err(error) => {
                 let at = error.valid_up_to();
                 Err(format!(
-                    "the payload is not UTF-8 from byte {at} on (0x{:02x}); msg.payload has the bytes",
+                    "payload is not valid UTF-8 at byte {at} (0x{:02x}) (hint: use `msg.payload` for binary data)",
                     payload[at]
                 )
                 .into())
@@ -285,15 +285,15 @@ pub(crate) mod message_functions {
         Ok(())
     }
 
-    /// Payload parsed as JSON. Invalid JSON is an error. Each access parses the payload again. Can be set, also by
-    /// field: `msg.json.unit = "C"`.
+    /// The payload parsed as JSON. Fails if it is not valid JSON. Every access parses it again, so store the result in
+    /// a variable. Writable, including single fields: `msg.json.unit = "C"`.
     #[rhai_fn(get = "json", pure, return_raw)]
     pub fn json(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<Dynamic> {
         let payload = &msg.content().payload;
         charge(&ctx, payload.len())?;
         values::from_json(payload)
             .inspect(|value| observe_payload(&ctx, value))
-            .map_err(|error| format!("the payload is {error}").into())
+            .map_err(|error| format!("failed to parse payload: {error}").into())
     }
 
     /// Returns the payload parsed as JSON, or `default` if it is not valid JSON.
@@ -306,36 +306,36 @@ pub(crate) mod message_functions {
 
     #[rhai_fn(set = "json", return_raw)]
     pub fn set_json(ctx: NativeCallContext, msg: &mut Msg, value: Dynamic) -> Fallible<()> {
-        let json = values::to_json(&value).map_err(|error| format!("as JSON: {error}"))?;
+        let json = values::to_json(&value).map_err(|error| format!("failed to encode payload as JSON: {error}"))?;
         set_encoded(&ctx, msg, json, |payload| {
             let again = values::to_json(&values::from_json(payload).ok()?).ok()?;
             is_strict_json(payload, &again).then_some(again)
         })
     }
 
-    /// Payload decoded from CBOR. Invalid CBOR is an error. Can be set, also by field.
+    /// The payload decoded as CBOR. Fails if it is not valid CBOR. Writable, including single fields.
     #[rhai_fn(get = "cbor", pure, return_raw)]
     pub fn cbor(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<Dynamic> {
         let payload = &msg.content().payload;
         charge(&ctx, payload.len())?;
         values::from_cbor(payload)
             .inspect(|value| observe_payload(&ctx, value))
-            .map_err(|error| format!("the payload is {error}").into())
+            .map_err(|error| format!("failed to parse payload: {error}").into())
     }
 
     #[rhai_fn(set = "cbor", return_raw)]
     pub fn set_cbor(ctx: NativeCallContext, msg: &mut Msg, value: Dynamic) -> Fallible<()> {
-        let cbor = values::to_cbor(&value).map_err(|error| format!("as CBOR: {error}"))?;
+        let cbor = values::to_cbor(&value).map_err(|error| format!("failed to encode payload as CBOR: {error}"))?;
         set_encoded(&ctx, msg, cbor, |payload| values::to_cbor(&values::from_cbor(payload).ok()?).ok())
     }
 
-    /// Size of the payload in bytes.
+    /// The payload size in bytes.
     #[rhai_fn(get = "size", pure)]
     pub fn size(msg: &mut Msg) -> i64 {
         msg.content().payload.len() as i64
     }
 
-    /// Quality of service, 0 to 2. Can be set.
+    /// The QoS level, 0 to 2. Writable.
     #[rhai_fn(get = "qos", pure)]
     pub fn qos(msg: &mut Msg) -> i64 {
         i64::from(msg.content().qos)
@@ -347,7 +347,7 @@ pub(crate) mod message_functions {
         Ok(())
     }
 
-    /// `true` if the message is retained for later subscribers of the topic. Can be set.
+    /// The retain flag. Writable.
     #[rhai_fn(get = "retain", pure)]
     pub fn retain(msg: &mut Msg) -> bool {
         msg.content().retain
@@ -358,63 +358,63 @@ pub(crate) mod message_functions {
         msg.content_mut().retain = retain;
     }
 
-    /// Client identifier of the publisher, or `()`.
+    /// The publisher's client ID, or `()`.
     #[rhai_fn(get = "client", pure)]
     pub fn client(msg: &mut Msg) -> Dynamic {
         optional(msg.content().origin.client.as_ref())
     }
 
-    /// User name of the publisher, or `()`.
+    /// The publisher's username, or `()`.
     #[rhai_fn(get = "user", pure)]
     pub fn user(msg: &mut Msg) -> Dynamic {
         optional(msg.content().origin.user.as_ref())
     }
 
-    /// `true` if a `silence` rule is called because the topic is silent; `msg` is then the last message of the topic.
-    /// `false` if the message has just arrived.
+    /// In a `silence` rule, `true` if the topic has gone silent, in which case `msg` is its last message. `false` for a
+    /// new message.
     #[rhai_fn(get = "silent", pure)]
     pub fn silent(msg: &mut Msg) -> bool {
         msg.content().origin.is_silent
     }
 
-    /// `true` if the rule is called by its timer (the option `every`); `msg` is then empty, and `msg.time` is the end
-    /// of the period. `false` for a message.
+    /// `true` if the call was triggered by the rule's timer (see the `every` option). `msg` is then empty, and
+    /// `msg.time` is the end of the period.
     #[rhai_fn(get = "tick", pure)]
     pub fn tick(msg: &mut Msg) -> bool {
         msg.content().origin.is_tick
     }
 
-    /// Time of the publish, in milliseconds since 1970 (UTC).
+    /// The publish time, in milliseconds since the Unix epoch.
     #[rhai_fn(get = "time", pure)]
     pub fn time(msg: &mut Msg) -> i64 {
         i64::try_from(msg.content().origin.time_unix_ms).unwrap_or(i64::MAX)
     }
 
-    /// Queue from which the message was taken, or `()`.
+    /// The queue that the message came from, or `()`.
     #[rhai_fn(get = "queue", pure)]
     pub fn queue(msg: &mut Msg) -> Dynamic {
         optional(msg.content().origin.queue.as_ref())
     }
 
-    /// Position of the message in the queue. At stage `ingress`, a number that counts the publishes.
+    /// The message's position in its queue. In an `ingress` rule, a running count of publishes.
     #[rhai_fn(get = "position", pure)]
     pub fn position(msg: &mut Msg) -> i64 {
         i64::try_from(msg.content().origin.position).unwrap_or(i64::MAX)
     }
 
-    /// Number of deliveries of the message to the rule, including the current delivery.
+    /// The number of times the message has been delivered to this rule, starting at 1.
     #[rhai_fn(get = "attempt", pure)]
     pub fn attempt(msg: &mut Msg) -> i64 {
         i64::from(msg.content().origin.attempt)
     }
 
-    /// Number of rules through which the message has passed.
+    /// The number of rules that the message has passed through.
     #[rhai_fn(get = "hops", pure)]
     pub fn hops(msg: &mut Msg) -> i64 {
         i64::from(msg.content().origin.hops)
     }
 
-    /// Origin of a dead letter: `#{queue, reason, deliveries}`. `()` for other messages.
+    /// For a dead letter, `#{queue, reason, deliveries}`. Otherwise `()`.
     #[rhai_fn(get = "dead", pure)]
     pub fn dead(msg: &mut Msg) -> Dynamic {
         let Some((queue, reason, deliveries)) = &msg.content().origin.dead else {
@@ -427,7 +427,7 @@ pub(crate) mod message_functions {
         map.into()
     }
 
-    /// Priority in a queue, 0 to 9, higher numbers first, or `()`. Can be set.
+    /// The queue priority, 0 to 9 (highest first), or `()`. Writable.
     #[rhai_fn(get = "priority", pure)]
     pub fn priority(msg: &mut Msg) -> Dynamic {
         msg.content().priority.map_or(Dynamic::UNIT, |priority| i64::from(priority).into())
@@ -439,7 +439,7 @@ pub(crate) mod message_functions {
         Ok(())
     }
 
-    /// Key by which a queue keeps messages in order: a text (a blob if not UTF-8), or `()`. Can be set.
+    /// The ordering key used by queues, or `()`. A string, or a blob if it is not valid UTF-8. Writable.
     #[rhai_fn(get = "key", pure)]
     pub fn key(msg: &mut Msg) -> Dynamic {
         text_or_blob(msg.content().key.as_ref())
@@ -447,11 +447,11 @@ pub(crate) mod message_functions {
 
     #[rhai_fn(set = "key", return_raw)]
     pub fn set_key(msg: &mut Msg, key: Dynamic) -> Fallible<()> {
-        msg.content_mut().key = bytes_of("a key", &key)?;
+        msg.content_mut().key = bytes_of("`key`", &key)?;
         Ok(())
     }
 
-    /// Identifier by which a queue detects duplicates: a text (a blob if not UTF-8), or `()`. Can be set.
+    /// The deduplication ID used by queues, or `()`. A string, or a blob if it is not valid UTF-8. Writable.
     #[rhai_fn(get = "id", pure)]
     pub fn id(msg: &mut Msg) -> Dynamic {
         text_or_blob(msg.content().id.as_ref())
@@ -459,11 +459,11 @@ pub(crate) mod message_functions {
 
     #[rhai_fn(set = "id", return_raw)]
     pub fn set_id(msg: &mut Msg, id: Dynamic) -> Fallible<()> {
-        msg.content_mut().id = bytes_of("an identifier", &id)?;
+        msg.content_mut().id = bytes_of("`id`", &id)?;
         Ok(())
     }
 
-    /// Time until the message expires, in milliseconds, or `()`. Can be set, also to a duration such as `"5m"`.
+    /// The remaining time to live in milliseconds, or `()`. Writable; also accepts a duration such as `"5m"`.
     #[rhai_fn(get = "ttl", pure)]
     pub fn ttl(msg: &mut Msg) -> Dynamic {
         msg.content().ttl.map_or(Dynamic::UNIT, |ttl| i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX).into())

@@ -30,7 +30,7 @@ fn rewrite<'a>(
         if properties::put(&mut encoded, property) {
             return Ok(());
         }
-        Err("a property's name and value have at most 65,535 bytes each".into())
+        Err("property names and values must be at most 65,535 bytes long".into())
     };
     Properties::of(&old).filter(|property| stays(property)).try_for_each(&mut append)?;
     more.into_iter().try_for_each(append)?;
@@ -41,10 +41,12 @@ fn rewrite<'a>(
 /// Returns the text of a header value.
 fn header_text(name: &str, value: &Dynamic) -> Fallible<ImmutableString> {
     match value.read_lock::<ImmutableString>() {
-        Some(text) if text.contains('\0') => Err(format!("the header {:?} holds U+0000", cut(name)).into()),
+        Some(text) if text.contains('\0') => {
+            Err(format!("header {:?} must not contain null characters (U+0000)", cut(name)).into())
+        }
         Some(text) => Ok(text.clone()),
         None => {
-            let wrong = || format!("the header {:?} is a text, and not {}", cut(name), shown(value));
+            let wrong = || format!("header {:?} must be a string, number or boolean, got {}", cut(name), shown(value));
             Ok(crate::values::scalar_text(value).ok_or_else(wrong)?.into())
         }
     }
@@ -53,7 +55,7 @@ fn header_text(name: &str, value: &Dynamic) -> Fallible<ImmutableString> {
 /// Returns the values for a header: a single value, or the elements of an array. `()` gives no values.
 fn header_values(name: &str, value: &Dynamic) -> Fallible<Vec<ImmutableString>> {
     if name.is_empty() || name.contains('\0') {
-        return Err(format!("{:?} cannot be a header's name", cut(name)).into());
+        return Err(format!("invalid header name {:?}: must not be empty or contain null characters", cut(name)).into());
     }
     if value.is_unit() {
         return Ok(Vec::new());
@@ -68,7 +70,7 @@ fn optional_text(what: &str, value: &Dynamic) -> Fallible<Option<ImmutableString
     match value.read_lock::<ImmutableString>() {
         Some(text) => Ok(Some(text.clone())),
         None if value.is_unit() => Ok(None),
-        None => Err(format!("{what} is a text or (), and not {}", shown(value)).into()),
+        None => Err(format!("`{what}` must be a string or (), got {}", shown(value)).into()),
     }
 }
 
@@ -77,7 +79,8 @@ fn optional_text(what: &str, value: &Dynamic) -> Fallible<Option<ImmutableString
 pub(crate) mod property_functions {
     use super::*;
 
-    /// User properties as a map. Can be set, also by name: `msg.headers["unit"] = "C"`. `()` removes a property.
+    /// The user properties as a map. Writable, including single entries: `msg.headers["unit"] = "C"`. Assign `()` to
+    /// remove an entry.
     #[rhai_fn(get = "headers", pure)]
     pub fn headers(msg: &mut Msg) -> Map {
         let mut map = Map::new();
@@ -116,7 +119,7 @@ pub(crate) mod property_functions {
         Properties::of(&msg.content().properties).user(name).map_or(Dynamic::UNIT, Into::into)
     }
 
-    /// Sets a user property to a text, a number, a boolean or an array of these. Replaces existing values.
+    /// Sets a user property to a string, number or boolean, or an array of them. Replaces any existing values.
     #[rhai_fn(return_raw)]
     pub fn set_header(msg: &mut Msg, name: ImmutableString, value: Dynamic) -> Fallible<()> {
         let values = header_values(&name, &value)?;
@@ -124,14 +127,14 @@ pub(crate) mod property_functions {
         rewrite(msg, |property| !matches!(property, Property::User(other, _) if *other == name), more)
     }
 
-    /// Adds a user property, and keeps existing properties of the same name.
+    /// Adds a user property, keeping any others with the same name.
     #[rhai_fn(return_raw)]
     pub fn add_header(msg: &mut Msg, name: ImmutableString, value: Dynamic) -> Fallible<()> {
         let values = header_values(&name, &value)?;
         rewrite(msg, |_| true, values.iter().map(|value| Property::User(&name, value)))
     }
 
-    /// Removes all user properties of a name. Returns `true` if there were any.
+    /// Removes all user properties with this name. Returns `true` if there were any.
     #[rhai_fn(return_raw)]
     pub fn remove_header(msg: &mut Msg, name: ImmutableString) -> Fallible<bool> {
         if Properties::of(&msg.content().properties).user(&name).is_none() {
@@ -141,7 +144,7 @@ pub(crate) mod property_functions {
         Ok(true)
     }
 
-    /// Content type of the payload, such as `application/json`, or `()`. Can be set.
+    /// The content type, such as `application/json`, or `()`. Writable.
     #[rhai_fn(get = "content_type", pure)]
     pub fn content_type(msg: &mut Msg) -> Dynamic {
         match find(msg, |property| matches!(property, Property::ContentType(_))) {
@@ -156,7 +159,7 @@ pub(crate) mod property_functions {
         rewrite(msg, |p| !matches!(p, Property::ContentType(_)), text.as_deref().map(Property::ContentType))
     }
 
-    /// `true` if the publisher has marked the payload as UTF-8 text. Can be set.
+    /// The payload format indicator: `true` if the publisher marked the payload as UTF-8. Writable.
     #[rhai_fn(get = "is_text", pure)]
     pub fn is_text(msg: &mut Msg) -> bool {
         find(msg, |property| matches!(property, Property::IsText(true))).is_some()
@@ -167,7 +170,7 @@ pub(crate) mod property_functions {
         rewrite(msg, |p| !matches!(p, Property::IsText(_)), is_text.then_some(Property::IsText(true)))
     }
 
-    /// Topic for the response to a request, or `()`. Can be set.
+    /// The response topic, or `()`. Writable.
     #[rhai_fn(get = "response_topic", pure)]
     pub fn response_topic(msg: &mut Msg) -> Dynamic {
         Properties::of(&msg.content().properties).response_topic().map_or(Dynamic::UNIT, Into::into)
@@ -177,12 +180,12 @@ pub(crate) mod property_functions {
     pub fn set_response_topic(msg: &mut Msg, value: Dynamic) -> Fallible<()> {
         let text = optional_text("response_topic", &value)?;
         if let Some(text) = &text {
-            topic::check_topic(text).map_err(|error| format!("the response topic {:?} {error}", cut(text)))?;
+            topic::check_topic(text).map_err(|error| format!("invalid response topic {:?}: {error}", cut(text)))?;
         }
         rewrite(msg, |p| !matches!(p, Property::ResponseTopic(_)), text.as_deref().map(Property::ResponseTopic))
     }
 
-    /// Data that assigns a response to the request, as a blob, or `()`. Can be set, also to a text.
+    /// The correlation data as a blob, or `()`. Writable; also accepts a string.
     #[rhai_fn(get = "correlation_data", pure)]
     pub fn correlation_data(msg: &mut Msg) -> Dynamic {
         let data = Properties::of(&msg.content().properties).correlation_data();
@@ -196,7 +199,9 @@ pub(crate) mod property_functions {
             None if value.is_unit() => None,
             None => match value.read_lock::<Blob>() {
                 Some(blob) => Some(blob.clone()),
-                None => return Err(format!("correlation_data is a blob or a text, and not {}", shown(&value)).into()),
+                None => {
+                    return Err(format!("`correlation_data` must be a blob or string, got {}", shown(&value)).into());
+                }
             },
         };
         rewrite(msg, |p| !matches!(p, Property::CorrelationData(_)), data.as_deref().map(Property::CorrelationData))

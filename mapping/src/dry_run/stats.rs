@@ -106,7 +106,7 @@ impl DryRunStats {
     #[must_use]
     pub fn to_json(&self, rule: &crate::Rule) -> Value {
         let failures = self.failures.iter().map(|(reason, (count, first, topic))| {
-            let first = format!("{first} (a message of {topic})");
+            let first = format!("{first} (topic {topic})");
             ((*reason).to_owned(), json!({"count": count, "first": first}))
         });
         let [mean, p99, max] = self.micros();

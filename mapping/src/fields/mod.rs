@@ -27,7 +27,7 @@ const ELEMENTS_MAX: usize = 1_000;
 /// Real names that are longer than this are not compared or reported.
 const NAME_BYTES_MAX: usize = 100;
 
-/// Field that a rule reads, and that no payload has had since the script was loaded.
+/// Field that a rule reads but that has not appeared in any payload since the script was loaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MissingField {
@@ -37,7 +37,7 @@ pub struct MissingField {
     pub line: usize,
     /// Number of payloads that lacked the field.
     pub payloads: u64,
-    /// The most similar name that the payloads have in its place.
+    /// Most similar field name found in the payloads.
     pub nearest: Option<String>,
     /// True if `nearest` is so similar that the field is probably misspelled.
     pub is_misspelled: bool,
@@ -53,10 +53,10 @@ impl MissingField {
 
 impl fmt::Display for MissingField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}: no payload has had the field {:?}", self.line, self.field)?;
+        write!(f, "line {}: field {:?} not found in any payload", self.line, self.field)?;
         match &self.nearest {
             Some(nearest) if self.is_misspelled => write!(f, "; did you mean {nearest:?}?"),
-            Some(nearest) => write!(f, "; the nearest name is {nearest:?}"),
+            Some(nearest) => write!(f, "; closest match is {nearest:?}"),
             None => Ok(()),
         }
     }
@@ -105,7 +105,13 @@ impl FieldWatch {
         for field in self.fields.iter().filter(|field| !field.is_seen.load(Relaxed)) {
             if field.observe(payload) == Some(PAYLOADS_TO_WARN) {
                 let MissingField { field, line, nearest, .. } = field.report();
-                tracing::warn!(rule = self.rule, line, field, nearest, "rule reads a field that no payload has had");
+                tracing::warn!(
+                    rule = self.rule,
+                    line,
+                    field,
+                    nearest,
+                    "rule reads a field that has not appeared in any payload"
+                );
             }
         }
     }

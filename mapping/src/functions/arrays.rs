@@ -64,7 +64,7 @@ fn compared(ctx: &NativeCallContext, comparer: &FnPtr, one: &Dynamic, other: &Dy
         Ok(true) => Ok(Ordering::Less),
         Ok(false) => Ok(Ordering::Greater),
         Err(found) => {
-            Err(format!("{}: the comparer's value is {found}; a number or a bool is needed", ctx.fn_name()).into())
+            Err(format!("{}: comparison function must return a number or boolean, got {found}", ctx.fn_name()).into())
         }
     }
 }
@@ -75,7 +75,7 @@ fn natural_order(ctx: &NativeCallContext, one: &Dynamic, other: &Dynamic) -> Out
     let of_characters = || Some(one.as_char().ok()?.cmp(&other.as_char().ok()?));
     let of_booleans = || Some(one.as_bool().ok()?.cmp(&other.as_bool().ok()?));
     let order = values::compare(one, other).or_else(of_texts).or_else(of_characters).or_else(of_booleans);
-    order.ok_or_else(|| failed(ctx, format!("{} and {} have no order", shown(one), shown(other))))
+    order.ok_or_else(|| failed(ctx, format!("cannot compare {} with {}", shown(one), shown(other))))
 }
 
 /// Sorts the elements with a stable merge sort. It ends at the first error and tolerates an inconsistent comparer.
@@ -186,14 +186,14 @@ mod array_functions {
         Ok(made)
     }
 
-    /// Returns the numbers or texts of the array in ascending order.
+    /// Returns a sorted copy of an array of numbers or strings, in ascending order.
     #[rhai_fn(return_raw, pure)]
     pub fn order(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
         let mut check = DeadlineCheck(0);
         sorted(array.clone(), &mut |one, other| check.go(0).and_then(|()| natural_order(&ctx, one, other)))
     }
 
-    /// Returns the numbers or texts of the array in descending order.
+    /// Returns a sorted copy of an array of numbers or strings, in descending order.
     #[rhai_fn(return_raw, pure)]
     pub fn order_desc(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
         Ok(order(ctx, array)?.into_iter().rev().collect())
@@ -213,8 +213,8 @@ mod array_functions {
         Ok(array.clone())
     }
 
-    /// Sorts the array in place with a function that compares two elements, and returns the array. The function returns
-    /// a number below, equal to or above 0, or `true` if the first element comes first.
+    /// Sorts the array in place with a comparison function, and returns the array. The function returns a negative,
+    /// zero or positive number, or `true` if its first argument comes first.
     #[rhai_fn(name = "sort", name = "sort_by", return_raw)]
     pub fn sort_by(ctx: NativeCallContext, array: &mut Array, comparer: FnPtr) -> Outcome<Array> {
         *array = sorted(array.clone(), &mut |one, other| compared(&ctx, &comparer, one, other))?;

@@ -60,8 +60,8 @@ fn form(ctx: &NativeCallContext, name: &str) -> Outcome<Form> {
     match known {
         Some((kind, bytes)) => Ok(Form { kind, bytes, little }),
         None => {
-            let what = "u8, i8, and u or i with 16, 24, 32, 64, or f with 32, 64, with be or le after it";
-            Err(failed(ctx, format!("\"{name}\" is no form of a number; allowed are {what}")))
+            let what = "u8, i8, or one of u16, u24, u32, u64, i16, i24, i32, i64, f32, f64 followed by be or le";
+            Err(failed(ctx, format!("invalid number format {name:?}: expected {what}")))
         }
     }
 }
@@ -95,9 +95,9 @@ fn write(ctx: &NativeCallContext, value: &Dynamic, form: Form) -> Outcome<Blob> 
                 Kind::Signed => (-(1_i128 << (bits - 1)), (1_i128 << (bits - 1)) - 1),
                 _ => (0, (1_i128 << bits) - 1),
             };
-            let int = integer(value)
-                .filter(|int| (least..=greatest).contains(int))
-                .ok_or_else(|| failed(ctx, format!("{} is no integer from {least} to {greatest}", shown(value))))?;
+            let int = integer(value).filter(|int| (least..=greatest).contains(int)).ok_or_else(|| {
+                failed(ctx, format!("expected an integer between {least} and {greatest}, got {}", shown(value)))
+            })?;
             u64::from_ne_bytes(low(int))
         }
     };
@@ -131,7 +131,7 @@ fn read_all(ctx: &NativeCallContext, blob: &[u8], offset: INT, name: &str, count
         Some((bytes, count))
     });
     let Some((bytes, count)) = range else {
-        let what = format!("{count} of \"{name}\" at {offset} are beyond the blob, which has {} bytes", blob.len());
+        let what = format!("{count} x {name} at offset {offset} is out of bounds for a {}-byte blob", blob.len());
         return Err(failed(ctx, what));
     };
     array_fits(ctx, count)?;
@@ -141,7 +141,7 @@ fn read_all(ctx: &NativeCallContext, blob: &[u8], offset: INT, name: &str, count
 /// Returns the blob with each chunk of `piece` bytes rotated left by `part` bytes.
 fn reversed(ctx: &NativeCallContext, mut blob: Blob, piece: usize, part: usize) -> Outcome<Blob> {
     if !blob.len().is_multiple_of(piece) {
-        return Err(failed(ctx, format!("a blob of {} bytes; a multiple of {piece} is needed", blob.len())));
+        return Err(failed(ctx, format!("blob length must be a multiple of {piece}, got {}", blob.len())));
     }
     for piece in blob.chunks_exact_mut(piece) {
         piece.rotate_left(part);
@@ -152,31 +152,31 @@ fn reversed(ctx: &NativeCallContext, mut blob: Blob, piece: usize, part: usize) 
 #[export_module]
 #[expect(unreachable_pub, reason = "the macro registers what is public")]
 mod binary_functions {
-    /// Reads the number at a byte offset of the blob. `form` is `u8` or `i8`, or a type (`u` or `i` with 16, 24, 32 or
-    /// 64 bits, `f` with 32 or 64 bits) with a byte order: `be` (big-endian, as in Modbus) or `le` (little-endian),
-    /// such as `u16be` or `f32le`.
+    /// Reads a number at a byte offset. `format` is `u8`, `i8`, or a type followed by a byte order, such as `u16be` or
+    /// `f32le`. The types are `u` and `i` (16, 24, 32 or 64 bits) and `f` (32 or 64 bits). The byte order is `be`
+    /// (big-endian, as in Modbus) or `le`.
     #[rhai_fn(return_raw)]
-    pub fn unpack(ctx: NativeCallContext, blob: Blob, offset: INT, form: &str) -> Outcome<Dynamic> {
-        read_all(&ctx, &blob, offset, form, 1).map(|mut all| all.pop().unwrap_or_default())
+    pub fn unpack(ctx: NativeCallContext, blob: Blob, offset: INT, format: &str) -> Outcome<Dynamic> {
+        read_all(&ctx, &blob, offset, format, 1).map(|mut all| all.pop().unwrap_or_default())
     }
 
-    /// Reads `count` consecutive numbers from a byte offset of the blob, as an array.
+    /// Reads `count` consecutive numbers at a byte offset and returns them as an array.
     #[rhai_fn(name = "unpack", return_raw)]
-    pub fn unpack_all(ctx: NativeCallContext, blob: Blob, offset: INT, form: &str, count: INT) -> Outcome<Array> {
-        read_all(&ctx, &blob, offset, form, count)
+    pub fn unpack_all(ctx: NativeCallContext, blob: Blob, offset: INT, format: &str, count: INT) -> Outcome<Array> {
+        read_all(&ctx, &blob, offset, format, count)
     }
 
-    /// Encodes a number in the given form. An integer form accepts only whole numbers in its range.
+    /// Encodes a number as a blob. Integer formats fail on fractions and out-of-range values.
     #[rhai_fn(return_raw)]
-    pub fn pack(ctx: NativeCallContext, value: Dynamic, form: &str) -> Outcome<Blob> {
-        let form = super::form(&ctx, form)?;
+    pub fn pack(ctx: NativeCallContext, value: Dynamic, format: &str) -> Outcome<Blob> {
+        let form = form(&ctx, format)?;
         write(&ctx, &value, form)
     }
 
-    /// Encodes the numbers of an array one after the other, such as Modbus registers with `u16be`.
+    /// Encodes an array of numbers as one blob. For example, use `u16be` for Modbus registers.
     #[rhai_fn(name = "pack", return_raw)]
-    pub fn pack_all(ctx: NativeCallContext, values: Array, form: &str) -> Outcome<Blob> {
-        let form = super::form(&ctx, form)?;
+    pub fn pack_all(ctx: NativeCallContext, values: Array, format: &str) -> Outcome<Blob> {
+        let form = form(&ctx, format)?;
         array_fits(&ctx, values.len().saturating_mul(form.bytes))?;
         let mut blob = Blob::with_capacity(values.len() * form.bytes);
         for value in &values {
@@ -185,13 +185,13 @@ mod binary_functions {
         Ok(blob)
     }
 
-    /// Returns the blob with the two bytes of each register swapped.
+    /// Returns the blob with the two bytes of each 16-bit word swapped.
     #[rhai_fn(return_raw)]
     pub fn swap_bytes(ctx: NativeCallContext, blob: Blob) -> Outcome<Blob> {
         reversed(&ctx, blob, 2, 1)
     }
 
-    /// Returns the blob with the registers of each pair (4 bytes) swapped, for devices that send the low word first.
+    /// Returns the blob with the two words of each 32-bit value swapped, for devices that send the low word first.
     #[rhai_fn(return_raw)]
     pub fn swap_words(ctx: NativeCallContext, blob: Blob) -> Outcome<Blob> {
         reversed(&ctx, blob, 4, 2)
@@ -202,16 +202,16 @@ mod binary_functions {
     pub fn to_signed(ctx: NativeCallContext, value: INT, bits: INT) -> Outcome<INT> {
         match usize::try_from(bits) {
             Ok(count @ 1..=64) => Ok(signed(u64::from_ne_bytes(value.to_ne_bytes()), count)),
-            _ => Err(failed(&ctx, format!("{bits} bits; 1 to 64 are allowed"))),
+            _ => Err(failed(&ctx, format!("bit count must be between 1 and 64, got {bits}"))),
         }
     }
 
-    /// Returns the bits of the integer as a map of `true` and `false`. The array names the bits, starting with the
-    /// lowest. Bits with the name `""` are left out.
+    /// Unpacks the bits of an integer into a map of booleans. `names` lists the bits from lowest to highest; use `""`
+    /// to skip a bit.
     #[rhai_fn(return_raw)]
     pub fn flags(ctx: NativeCallContext, value: INT, names: Array) -> Outcome<Map> {
         if names.len() > 64 {
-            return Err(failed(&ctx, format!("{} names; an integer has 64 bits", names.len())));
+            return Err(failed(&ctx, format!("expected at most 64 names, got {}", names.len())));
         }
         map_fits(&ctx, names.len())?;
         let named = names.iter().enumerate().map(|(bit, name)| (name.to_string(), value >> bit & 1 == 1));

@@ -25,13 +25,13 @@ fn unhex(text: &str) -> Result<Blob, String> {
         if matches!(letter, ' ' | ':' | '-') && high.is_none() {
             continue;
         }
-        let digit = letter.to_digit(16).ok_or_else(|| format!("'{letter}' at {place} is no hexadecimal digit"))?;
+        let digit = letter.to_digit(16).ok_or_else(|| format!("invalid hex digit {letter:?} at position {place}"))?;
         match high.take() {
             None => high = Some(digit),
             Some(high) => bytes.extend(u8::try_from(high * 16 + digit)),
         }
     }
-    if high.is_some() { Err("the last byte has one digit; two are needed".to_owned()) } else { Ok(bytes) }
+    if high.is_some() { Err("odd number of hex digits".to_owned()) } else { Ok(bytes) }
 }
 
 fn decoded(ctx: &NativeCallContext, result: Result<Blob, impl ToString>) -> Outcome<Blob> {
@@ -43,7 +43,7 @@ fn decoded(ctx: &NativeCallContext, result: Result<Blob, impl ToString>) -> Outc
 #[export_module]
 #[expect(unreachable_pub, reason = "the macro registers what is public")]
 mod encoding_functions {
-    /// Encodes a text or blob in lowercase hexadecimal.
+    /// Encodes a string or blob in lowercase hexadecimal.
     #[rhai_fn(return_raw)]
     pub fn hex(ctx: NativeCallContext, data: Dynamic) -> Outcome<String> {
         let text = with_bytes(&ctx, &data, hex_of)?;
@@ -57,7 +57,7 @@ mod encoding_functions {
         decoded(&ctx, unhex(text))
     }
 
-    /// Encodes a text or blob in base64.
+    /// Encodes a string or blob in base64.
     #[rhai_fn(return_raw)]
     pub fn base64(ctx: NativeCallContext, data: Dynamic) -> Outcome<String> {
         let text = with_bytes(&ctx, &data, |bytes| STANDARD.encode(bytes))?;
@@ -65,7 +65,7 @@ mod encoding_functions {
         Ok(text)
     }
 
-    /// Encodes a text or blob in URL-safe base64 (`-` and `_`), without padding.
+    /// Encodes a string or blob in URL-safe base64 (`-` and `_`), without padding.
     #[rhai_fn(return_raw)]
     pub fn base64_url(ctx: NativeCallContext, data: Dynamic) -> Outcome<String> {
         let text = with_bytes(&ctx, &data, |bytes| URL_SAFE_NO_PAD.encode(bytes))?;
@@ -81,7 +81,7 @@ mod encoding_functions {
         decoded(&ctx, engine.decode(text))
     }
 
-    /// Decodes a blob as UTF-8 text. Invalid UTF-8 is an error.
+    /// Decodes a blob as a UTF-8 string. Fails on invalid UTF-8.
     #[rhai_fn(return_raw)]
     pub fn text_of(ctx: NativeCallContext, blob: Blob) -> Outcome<String> {
         text_fits(&ctx, blob.len())?;

@@ -18,31 +18,31 @@ fn written(ctx: &NativeCallContext, value: &Dynamic) -> Outcome<ImmutableString>
 #[export_module]
 #[expect(unreachable_pub, reason = "the macro registers what is public")]
 mod format_functions {
-    /// Parses a text or blob as JSON. Numbers keep all digits. Objects become maps, sorted by key.
+    /// Parses a string or blob as JSON. Numbers keep their full precision. Objects become maps, sorted by key.
     #[rhai_fn(return_raw)]
     pub fn json(ctx: NativeCallContext, text: Dynamic) -> Outcome<Dynamic> {
         with_bytes(&ctx, &text, values::from_json)?.map_err(|error| failed(&ctx, error))
     }
 
-    /// Parses a text as JSON. Same as `json`, under Rhai's own name.
+    /// Parses a string as JSON. Equivalent to `json`.
     #[rhai_fn(return_raw)]
     pub fn parse_json(ctx: NativeCallContext, text: &str) -> Outcome<Dynamic> {
         values::from_json(text.as_bytes()).map_err(|error| failed(&ctx, error))
     }
 
-    /// Returns a value as JSON. A blob is an error, and a number that is not finite becomes `null`.
+    /// Encodes a value as JSON. Fails on blobs. NaN and infinity become `null`.
     #[rhai_fn(return_raw)]
     pub fn to_json(ctx: NativeCallContext, value: Dynamic) -> Outcome<ImmutableString> {
         written(&ctx, &value)
     }
 
-    /// Returns a map as JSON. A blob is an error, and a number that is not finite becomes `null`.
+    /// Encodes a map as JSON.
     #[rhai_fn(name = "to_json", return_raw)]
     pub fn map_to_json(ctx: NativeCallContext, map: Map) -> Outcome<ImmutableString> {
         written(&ctx, &map.into())
     }
 
-    /// Decodes a blob of CBOR. Tags are dropped, except for the tags of numbers. Keys become texts.
+    /// Decodes a CBOR blob. Tags other than number tags are ignored, and map keys become strings.
     #[rhai_fn(return_raw)]
     pub fn cbor(ctx: NativeCallContext, bytes: Dynamic) -> Outcome<Dynamic> {
         with_bytes(&ctx, &bytes, values::from_cbor)?.map_err(|error| failed(&ctx, error))

@@ -17,20 +17,19 @@ pub(crate) fn fnv(bytes: &[u8]) -> u64 {
 #[export_module]
 #[expect(unreachable_pub, reason = "the macro registers what is public")]
 mod hash_functions {
-    /// Returns the SHA-256 hash of a text or blob, in hexadecimal.
+    /// Returns the SHA-256 hash of a string or blob, in hexadecimal.
     #[rhai_fn(return_raw)]
     pub fn sha256(ctx: NativeCallContext, data: Dynamic) -> Outcome<String> {
         with_bytes(&ctx, &data, |bytes| hex_of(&Sha256::digest(bytes)))
     }
 
-    /// Returns the CRC-32 of a text or blob, as used by Ethernet and zip.
+    /// Returns the CRC-32 of a string or blob, as used by Ethernet and zip.
     #[rhai_fn(return_raw)]
     pub fn crc32(ctx: NativeCallContext, data: Dynamic) -> Outcome<INT> {
         with_bytes(&ctx, &data, |bytes| INT::from(crc32fast::hash(bytes)))
     }
 
-    /// Returns a 64-bit hash (FNV-1a) of a text or blob, for distribution and sampling. Collisions are easy to produce,
-    /// so the hash is not suitable for security.
+    /// Returns the 64-bit FNV-1a hash of a string or blob, for partitioning and sampling. Not cryptographically secure.
     #[rhai_fn(return_raw)]
     pub fn hash64(ctx: NativeCallContext, data: Dynamic) -> Outcome<INT> {
         with_bytes(&ctx, &data, |bytes| INT::from_ne_bytes(fnv(bytes).to_ne_bytes()))

@@ -23,7 +23,7 @@ fn delegate(ctx: &NativeCallContext, function: &str, arguments: impl FuncArgs) -
 #[export_module]
 #[expect(unreachable_pub, reason = "the macro registers what is public")]
 mod string_functions {
-    /// Returns the string without leading and trailing white space.
+    /// Returns the string without leading and trailing whitespace.
     #[rhai_fn(return_raw)]
     pub fn trim(ctx: NativeCallContext, text: &str) -> Outcome<ImmutableString> {
         check_used(&ctx).map(|()| text.trim().into())

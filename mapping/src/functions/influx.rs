@@ -20,7 +20,7 @@ pub(super) fn module() -> Module {
 /// The format has no way to write a line break, and a name that ends with a backslash would swallow its separator.
 fn escaped(text: &str, special: &str) -> Result<String, String> {
     if text.contains(['\n', '\r']) || text.ends_with('\\') && !special.contains('\\') {
-        return Err(format!("{} has a line break, or ends with a backslash", shown(&text.into())));
+        return Err(format!("{} must not contain a line break or end with a backslash", shown(&text.into())));
     }
     Ok(text.chars().flat_map(|c| special.contains(c).then_some('\\').into_iter().chain([c])).collect())
 }
@@ -34,13 +34,16 @@ fn field(value: &Dynamic) -> Result<Option<String>, String> {
     } else if value.is_bool() || value.is_unit() {
         Ok(value.as_bool().ok().map(|is| is.to_string()))
     } else {
-        Err(format!("the field {} is no number, text or boolean; see `flatten`", shown(value)))
+        Err(format!(
+            "field must be a number, string or boolean, got {} (hint: use `flatten` for nested values)",
+            shown(value)
+        ))
     }
 }
 
 fn line(measurement: &str, tags: &Map, fields: &Map, time_unix_ns: i128) -> Result<String, String> {
     if measurement.is_empty() || measurement.starts_with('#') {
-        return Err("the measurement is empty, or begins with #, which makes the line a comment".to_owned());
+        return Err("measurement must not be empty or start with '#'".to_owned());
     }
     let mut series = vec![escaped(measurement, ", ")?];
     for (name, value) in tags {
@@ -56,7 +59,7 @@ fn line(measurement: &str, tags: &Map, fields: &Map, time_unix_ns: i128) -> Resu
         }
     }
     if pairs.is_empty() {
-        return Err("a line needs at least one field with a value".to_owned());
+        return Err("at least one field must have a value".to_owned());
     }
     Ok(format!("{} {} {time_unix_ns}", series.join(","), pairs.join(",")))
 }
@@ -74,9 +77,10 @@ fn point_time(call: &CallState, time_unix_ms: INT) -> i128 {
 #[export_module]
 #[expect(unreachable_pub, reason = "the macro registers what is public")]
 mod influx_functions {
-    /// Returns a line for InfluxDB, with a time in milliseconds such as `msg.time`. All numbers are written as floats,
-    /// since InfluxDB refuses a field that changes its type from 21 to 21.5. A tag or field of `()` is left out.
-    /// With `msg.time` or `now()`, the messages of one millisecond get different nanoseconds, and stay separate points.
+    /// Formats a point in InfluxDB line protocol. `time` is in milliseconds. All numbers are written as floats, because
+    /// InfluxDB rejects a field whose type changes. Tags and fields that are `()` are omitted. If `time` is `msg.time`
+    /// or `now()`, messages in the same millisecond get distinct nanosecond timestamps so that they do not overwrite
+    /// each other.
     #[rhai_fn(return_raw)]
     pub fn line_protocol(
         ctx: NativeCallContext,

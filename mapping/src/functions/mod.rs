@@ -38,7 +38,7 @@ pub(crate) fn modules() -> [(&'static str, Module); 12] {
     [
         ("JSON and CBOR", formats::module()),
         ("InfluxDB", influx::module()),
-        ("Texts", text::module()),
+        ("Strings", text::module()),
         ("String functions that differ from plain Rhai", immutable_strings::module()),
         ("Regular expressions", patterns::module()),
         ("Numbers and units", numbers::module()),
@@ -74,8 +74,8 @@ fn json_text(value: &Dynamic) -> String {
 
 /// Returns a number of any type as a float.
 fn number(ctx: &NativeCallContext, value: &Dynamic) -> Outcome<FLOAT> {
-    let advice = if value.is_string() { ", which to_number makes of a text" } else { "" };
-    let wrong = || failed(ctx, format!("{} is {}; a number is needed{advice}", shown(value), value.type_name()));
+    let advice = if value.is_string() { " (hint: convert the string with `to_number`)" } else { "" };
+    let wrong = || failed(ctx, format!("expected a number, got {}{advice}", shown(value)));
     values::as_float(value).ok_or_else(wrong)
 }
 
@@ -92,13 +92,13 @@ fn with_bytes<R>(ctx: &NativeCallContext, value: &Dynamic, act: impl FnOnce(&[u8
     }
     match value.as_blob_ref() {
         Ok(blob) => Ok(act(&blob)),
-        Err(found) => Err(failed(ctx, format!("{} is {found}; a text or a blob is needed", shown(value)))),
+        Err(_) => Err(failed(ctx, format!("expected a string or blob, got {}", shown(value)))),
     }
 }
 
 /// Checks the length of a text in bytes before the text is built.
 fn text_fits(ctx: &NativeCallContext, bytes: usize) -> Outcome<()> {
-    fits(ctx, "bytes of text", bytes, ctx.engine().max_string_size())
+    fits(ctx, "bytes", bytes, ctx.engine().max_string_size())
 }
 
 /// Checks the length of an array or a blob before it is built.
@@ -119,6 +119,6 @@ fn fits(ctx: &NativeCallContext, of: &str, len: usize, limit: usize) -> Outcome<
     if limit == 0 || len <= limit {
         return Ok(());
     }
-    let what = format!("{}: {len} {of}, of which {limit} are allowed", ctx.fn_name());
+    let what = format!("`{}` result of {len} {of} exceeds the limit of {limit}", ctx.fn_name());
     Err(EvalAltResult::ErrorDataTooLarge(what, Position::NONE).into())
 }

@@ -57,25 +57,25 @@ mod number_functions {
         Ok(number(&ctx, &bar)? / BAR_OF_PSI)
     }
 
-    /// Converts miles per hour to kilometres per hour, or miles to kilometres.
+    /// Converts miles per hour to kilometers per hour, or miles to kilometers.
     #[rhai_fn(return_raw)]
     pub fn mph_to_kmh(ctx: NativeCallContext, mph: Dynamic) -> Outcome<FLOAT> {
         Ok(number(&ctx, &mph)? * KM_OF_MILE)
     }
 
-    /// Converts kilometres per hour to miles per hour, or kilometres to miles.
+    /// Converts kilometers per hour to miles per hour, or kilometers to miles.
     #[rhai_fn(return_raw)]
     pub fn kmh_to_mph(ctx: NativeCallContext, kmh: Dynamic) -> Outcome<FLOAT> {
         Ok(number(&ctx, &kmh)? / KM_OF_MILE)
     }
 
-    /// Rounds a number to 0 to 15 decimal places, halves away from zero. Integers are returned unchanged.
+    /// Rounds a number to `digits` decimal places (0 to 15), with ties away from zero. Integers are returned unchanged.
     #[rhai_fn(name = "round", return_raw)]
     pub fn round_to(ctx: NativeCallContext, x: Dynamic, digits: INT) -> Outcome<Dynamic> {
         let digits = i32::try_from(digits)
             .ok()
             .filter(|digits| (0..=15).contains(digits))
-            .ok_or_else(|| failed(&ctx, format!("{digits} digits; 0 to 15 are allowed")))?;
+            .ok_or_else(|| failed(&ctx, format!("digits must be between 0 and 15, got {digits}")))?;
         if x.is_int() {
             return Ok(x);
         }
@@ -85,27 +85,28 @@ mod number_functions {
         Ok(values::from_float(if rounded.is_finite() { rounded } else { value }))
     }
 
-    /// Returns the quotient of two whole numbers, rounded down: `div(7, 2)` is 3, while `7 / 2` is 3.5. Unlike
-    /// `floor(a / b)`, it is exact for all integers of 64 bits.
+    /// Divides two integers and rounds down: `div(7, 2)` is 3, whereas `7 / 2` is 3.5. Unlike `floor(a / b)`, it is
+    /// exact for all 64-bit integers.
     #[rhai_fn(return_raw)]
     pub fn div(ctx: NativeCallContext, dividend: INT, divisor: INT) -> Outcome<INT> {
-        let impossible = || failed(&ctx, format!("{dividend} cannot be divided by {divisor}"));
+        let impossible = || failed(&ctx, format!("cannot divide {dividend} by {divisor}"));
         let towards_zero = dividend.checked_div(divisor).ok_or_else(impossible)?;
         let is_rounded_up = dividend % divisor != 0 && (dividend < 0) != (divisor < 0);
         Ok(towards_zero - INT::from(is_rounded_up))
     }
 
-    /// Returns a number as it is, and the number in a text such as `"69.8"`. Any other value is an error.
+    /// Converts a numeric string such as `"69.8"` to a number. Numbers are returned unchanged. Fails on any other
+    /// value.
     #[rhai_fn(return_raw)]
     pub fn to_number(ctx: NativeCallContext, value: Dynamic) -> Outcome<Dynamic> {
         if values::as_float(&value).is_some() {
             return Ok(value);
         }
         let parsed = value.as_immutable_string_ref().ok().and_then(|text| Number::parse(&text));
-        parsed.ok_or_else(|| failed(&ctx, format!("{} is no number, and no text with one", shown(&value))))
+        parsed.ok_or_else(|| failed(&ctx, format!("cannot convert {} to a number", shown(&value))))
     }
 
-    /// Returns a finite number, also from a text, or `default` for any other value.
+    /// Converts a number or numeric string to a finite number, or returns `default` if that is not possible.
     #[rhai_fn(name = "to_number")]
     pub fn to_number_or(ctx: NativeCallContext, value: Dynamic, default: Dynamic) -> Dynamic {
         to_number(ctx, value).ok().filter(|number| is_number(number.clone())).unwrap_or(default)
@@ -116,26 +117,25 @@ mod number_functions {
         values::as_float(&value).is_some_and(FLOAT::is_finite)
     }
 
-    /// Returns the number, limited to the range from `least` to `greatest`.
+    /// Limits a number to the range `min` to `max`.
     #[rhai_fn(return_raw)]
-    pub fn clamp(ctx: NativeCallContext, x: Dynamic, least: Dynamic, greatest: Dynamic) -> Outcome<Dynamic> {
+    pub fn clamp(ctx: NativeCallContext, x: Dynamic, min: Dynamic, max: Dynamic) -> Outcome<Dynamic> {
         let value = number(&ctx, &x)?;
-        let low = number(&ctx, &least)?;
-        let high = number(&ctx, &greatest)?;
+        let low = number(&ctx, &min)?;
+        let high = number(&ctx, &max)?;
         if low > high {
-            return Err(failed(&ctx, format!("the least is {low} and the greatest {high}; the least comes first")));
+            return Err(failed(&ctx, format!("min ({low}) must not be greater than max ({high})")));
         }
         Ok(if value < low {
-            least
+            min
         } else if value > high {
-            greatest
+            max
         } else {
             x
         })
     }
 
-    /// Converts a number from one linear scale to another, such as 4 to 20 mA to 0 to 100 %. The result is not limited
-    /// to the second scale.
+    /// Maps a number linearly from one range to another, such as 4-20 mA to 0-100%. The result is not clamped.
     #[rhai_fn(return_raw)]
     pub fn scale(
         ctx: NativeCallContext,
@@ -151,10 +151,7 @@ mod number_functions {
         let first = number(&ctx, &out_min)?;
         let last = number(&ctx, &out_max)?;
         if from == to {
-            return Err(failed(
-                &ctx,
-                format!("the scale of what comes in is from {from} to {to}, which has no length"),
-            ));
+            return Err(failed(&ctx, format!("input range must not be empty, got {from} to {to}")));
         }
         Ok(first + (value - from) / (to - from) * (last - first))
     }

@@ -37,13 +37,10 @@ pub(super) fn module() -> Module {
 /// Returns the compiled pattern. Fails if the text or the pattern is too long.
 fn compiled(ctx: &NativeCallContext, pattern: &str, text: &str) -> Outcome<Regex> {
     if text.len() > TEXT_BYTES_MAX {
-        return Err(failed(ctx, format!("a text of {} bytes, at most {TEXT_BYTES_MAX} are allowed", text.len())));
+        return Err(failed(ctx, format!("input must be at most {TEXT_BYTES_MAX} bytes, got {}", text.len())));
     }
     if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(failed(
-            ctx,
-            format!("a pattern of {} bytes, at most {PATTERN_BYTES_MAX} are allowed", pattern.len()),
-        ));
+        return Err(failed(ctx, format!("pattern must be at most {PATTERN_BYTES_MAX} bytes, got {}", pattern.len())));
     }
     if text.len() >= BYTES_A_LOOK {
         meter::look_soon();
@@ -61,7 +58,7 @@ fn compiled(ctx: &NativeCallContext, pattern: &str, text: &str) -> Outcome<Regex
         .size_limit(COMPILED_BYTES_MAX)
         .dfa_size_limit(COMPILED_BYTES_MAX)
         .build()
-        .map_err(|error| failed(ctx, format!("the pattern \"{pattern}\" cannot be used: {error}")))?;
+        .map_err(|error| failed(ctx, format!("invalid pattern {pattern:?}: {error}")))?;
     let mut patterns = PATTERNS.lock();
     if patterns.len() >= PATTERNS_MAX {
         patterns.remove(0);
@@ -116,16 +113,16 @@ mod pattern_functions {
         Ok(all)
     }
 
-    /// Returns the groups of the first match as a map, or `()` if there is no match. The keys are the numbers of the
-    /// groups as text (`"0"` is the whole match) and their names. Groups that did not take part in the match are `()`.
+    /// Returns the capture groups of the first match as a map, or `()` if there is no match. Groups are keyed by number
+    /// (`"0"` is the whole match) and by name. Unmatched groups are `()`.
     #[rhai_fn(return_raw)]
     pub fn regex_captures(ctx: NativeCallContext, text: &str, pattern: &str) -> Outcome<Dynamic> {
         let regex = compiled(&ctx, pattern, text)?;
         Ok(regex.captures(text).map_or(Dynamic::UNIT, |captures| groups(&regex, &captures)))
     }
 
-    /// Returns the text with all matches replaced. In `replacement`, `$1` and `${name}` are groups, and `$$` is a
-    /// dollar sign.
+    /// Replaces all matches. In `replacement`, `$1` and `${name}` refer to capture groups, and `$$` is a literal dollar
+    /// sign.
     #[rhai_fn(return_raw)]
     pub fn regex_replace(
         ctx: NativeCallContext,
@@ -137,7 +134,7 @@ mod pattern_functions {
             let bytes = replacement.len();
             return Err(failed(
                 &ctx,
-                format!("a replacement of {bytes} bytes, at most {REPLACEMENT_BYTES_MAX} are allowed"),
+                format!("replacement must be at most {REPLACEMENT_BYTES_MAX} bytes, got {bytes}"),
             ));
         }
         let regex = compiled(&ctx, pattern, &text)?;

@@ -30,7 +30,7 @@ struct Flat<'a> {
 impl Flat<'_> {
     fn add(&mut self, path: &mut String, value: &Dynamic, depth: usize) -> Outcome<()> {
         if depth > DEPTH_MAX {
-            return Err(failed(self.ctx, format!("more than {DEPTH_MAX} maps and arrays in each other")));
+            return Err(failed(self.ctx, format!("value is nested more than {DEPTH_MAX} levels deep")));
         }
         if let Ok(map) = value.as_map_ref()
             && !map.is_empty()
@@ -101,7 +101,7 @@ fn with_arrays(map: Map, depth: usize) -> Dynamic {
 
 fn merged(ctx: &NativeCallContext, mut base: Map, over: Map, depth: usize) -> Outcome<Map> {
     if depth > DEPTH_MAX {
-        return Err(failed(ctx, format!("more than {DEPTH_MAX} maps in each other")));
+        return Err(failed(ctx, format!("maps are nested more than {DEPTH_MAX} levels deep")));
     }
     for (key, value) in over {
         let value = match (base.remove(&key), value) {
@@ -126,18 +126,18 @@ fn merged(ctx: &NativeCallContext, mut base: Map, over: Map, depth: usize) -> Ou
 )]
 mod structure_functions {
     /// Returns the value at a path, or `default` if there is none: `get(value, "sensors.0.name", "")`. Numbers are
-    /// array indexes. Keys that contain a dot cannot be reached.
+    /// array indexes. Keys that contain a dot are not supported.
     pub fn get(value: Dynamic, path: &str, default: Dynamic) -> Dynamic {
         follow(&value, path.split('.')).unwrap_or(default)
     }
 
-    /// Adds the entries of `other` to the map in place, replacing those with the same key, and returns the map.
+    /// Merges `other` into the map in place, overwriting existing keys, and returns the map.
     pub fn mixin(map: &mut Map, other: Map) -> Map {
         map.extend(other);
         map.clone()
     }
 
-    /// Adds the entries of `other` whose keys the map lacks, in place, and returns the map.
+    /// Merges `other` into the map in place, without overwriting existing keys, and returns the map.
     pub fn fill_with(map: &mut Map, other: Map) -> Map {
         for (key, value) in other {
             map.entry(key).or_insert(value);
@@ -145,8 +145,8 @@ mod structure_functions {
         map.clone()
     }
 
-    /// Returns a map without nested maps and arrays. Nested keys and array indexes are joined with `separator`. Empty
-    /// maps and arrays are kept.
+    /// Flattens nested maps and arrays into one map, joining keys and array indexes with `separator`. Empty maps and
+    /// arrays are kept.
     #[rhai_fn(return_raw)]
     pub fn flatten(ctx: NativeCallContext, map: Map, separator: &str) -> Outcome<Map> {
         let mut flat = Flat { ctx: &ctx, separator, map: Map::new(), key_bytes: 0 };
@@ -160,25 +160,24 @@ mod structure_functions {
     #[rhai_fn(return_raw)]
     pub fn unflatten(ctx: NativeCallContext, map: Map, separator: &str) -> Outcome<Dynamic> {
         if separator.is_empty() {
-            return Err(failed(&ctx, "an empty separator; one character or more is needed"));
+            return Err(failed(&ctx, "separator must not be empty"));
         }
         let mut out = Map::new();
         let mut made = 0;
         for (key, value) in map {
             let mut names = key.split(separator);
             if names.clone().count() > DEPTH_MAX {
-                return Err(failed(&ctx, format!("\"{key}\" has more than {DEPTH_MAX} parts")));
+                return Err(failed(&ctx, format!("key {key:?} has more than {DEPTH_MAX} parts")));
             }
             if !put(&mut out, names.next().unwrap_or_default(), names, value, &mut made) {
-                return Err(failed(&ctx, format!("\"{key}\" and another key want the same place")));
+                return Err(failed(&ctx, format!("key {key:?} conflicts with another key")));
             }
             map_fits(&ctx, made)?;
         }
         Ok(with_arrays(out, 0))
     }
 
-    /// Returns the first map with the entries of the second. Two maps under the same key are merged in the same way.
-    /// (`+` and `mixin` replace the first with the second.)
+    /// Returns `base` with `over` merged into it recursively. In contrast, `+` and `mixin` replace nested maps.
     #[rhai_fn(return_raw)]
     pub fn merge_deep(ctx: NativeCallContext, base: Map, over: Map) -> Outcome<Map> {
         merged(&ctx, base, over, 0)

@@ -19,15 +19,15 @@ fn json_and_cbor_are_read_and_written() {
     check(&[
         (r#"json("{\"b\":1,\"a\":[80.0,null]}")"#, r#"{"a":[80,null],"b":1}"#),
         (r#"parse_json("18446744073709551615")"#, "18446744073709551615"),
-        (r#"json("[1").len()"#, "!json: not JSON that can be read"),
+        (r#"json("[1").len()"#, "!json: invalid JSON"),
         (r#"to_json(#{a: 1.5, b: [true, ()]})"#, r#""{\"a\":1.5,\"b\":[true,null]}""#),
         ("to_json(json(\"12345678901234567890123\"))", r#""12345678901234567890123""#),
         ("to_json(sqrt(-1))", r#""null""#),
         ("to_json(blob(2, 1))", "!base64(blob)"),
-        ("to_json(|x| x)", "!to_json: a value of type"),
+        ("to_json(|x| x)", "!to_json: cannot serialize a value of type"),
         ("cbor(to_cbor(#{a: [1, -1.5, \"x\"]}))", r#"{"a":[1,-1.5,"x"]}"#),
-        ("cbor(from_hex(\"83 01\"))", "!cbor: not CBOR that can be read"),
-        ("cbor(5)", "!cbor: 5 is i64; a text or a blob is needed"),
+        ("cbor(from_hex(\"83 01\"))", "!cbor: invalid CBOR"),
+        ("cbor(5)", "!cbor: expected a string or blob, got 5"),
     ]);
 }
 
@@ -80,20 +80,20 @@ fn times_are_read_and_written() {
         ("now()", "1000000"),
         (r#"parse_time("2026-11-28T20:15:00.250Z")"#, "1795896900250"),
         (r#"parse_time("2026-11-28T21:15:00.250+01:00")"#, "1795896900250"),
-        (r#"parse_time("yesterday")"#, "!parse_time: \"yesterday\" is no time of RFC 3339"),
+        (r#"parse_time("yesterday")"#, "!parse_time: invalid RFC 3339 timestamp \"yesterday\""),
         (r#"parse_time("28.11.2026 20:15", "%d.%m.%Y %H:%M")"#, "1795896900000"),
         (r#"parse_time("28.11.2026", "%d.%m.%Y")"#, "1795824000000"),
         (r#"parse_time("28.11.2026 21:15 +0100", "%d.%m.%Y %H:%M %z")"#, "1795896900000"),
-        (r#"parse_time("x", "%d")"#, "!parse_time: \"x\" as \"%d\""),
+        (r#"parse_time("x", "%d")"#, "!parse_time: failed to parse \"x\" with format \"%d\""),
         ("format_time(1795896900250)", r#""2026-11-28T20:15:00.25Z""#),
         (r#"format_time(1795896900250, "%d.%m.%Y %H:%M")"#, r#""28.11.2026 20:15""#),
         (r#"format_time(1795896900250, "%H:%M", "+05:30")"#, r#""01:45""#),
-        (r#"format_time(0, "%H:%M", "Mars")"#, "!format_time: \"Mars\" is no time zone"),
-        ("format_time(9223372036854775807)", "!is no time in milliseconds"),
+        (r#"format_time(0, "%H:%M", "Mars")"#, "!format_time: unknown time zone \"Mars\""),
+        ("format_time(9223372036854775807)", "!ms is out of range"),
         ("let p = time_parts(1795896900250); [p.year, p.month, p.weekday, p.millisecond]", "[2026,11,6,250]"),
         (r#"time_parts(1795896900250, "+05:30").day"#, "29"),
         (r#"duration("1h30m")"#, "5400000"),
-        (r#"duration("soon")"#, "!duration: \"soon\" is no length of time"),
+        (r#"duration("soon")"#, "!duration: invalid duration \"soon\""),
     ]);
 }
 
@@ -104,7 +104,7 @@ fn hashes_are_those_of_their_standards() {
         (r#"crc32("123456789")"#, "3421780262"),
         (r#"hash64("a")"#, "-5808556873153909620"),
         (r#"hash64("")"#, "-3750763034362895579"),
-        ("sha256(1)", "!sha256: 1 is i64; a text or a blob is needed"),
+        ("sha256(1)", "!sha256: expected a string or blob, got 1"),
     ]);
 }
 
@@ -113,15 +113,15 @@ fn bytes_are_text_and_back() {
     check(&[
         (r#"hex("AB")"#, r#""4142""#),
         (r#"hex(from_hex("DE:ad be-ef"))"#, r#""deadbeef""#),
-        (r#"from_hex("abc")"#, "!from_hex: the last byte has one digit"),
-        (r#"from_hex("xy")"#, "!from_hex: 'x' at 0 is no hexadecimal digit"),
+        (r#"from_hex("abc")"#, "!from_hex: odd number of hex digits"),
+        (r#"from_hex("xy")"#, "!from_hex: invalid hex digit 'x' at position 0"),
         (r#"base64(from_hex("fbff"))"#, r#""+/8=""#),
         (r#"base64_url(from_hex("fbff"))"#, r#""-_8""#),
         (r#"hex(from_base64("-_8")) + hex(from_base64("+/8=")) + hex(from_base64("+/8"))"#, r#""fbfffbfffbff""#),
         (r#"from_base64("?")"#, "!from_base64: "),
         (r#"text_of(from_hex("c3a4"))"#, "\"ä\""),
         (r#"text_of(from_hex("ff"))"#, "!text_of: invalid utf-8"),
-        (r#"hex(blob(900, 1))"#, "!hex: 1800 bytes of text, of which 1000 are allowed"),
+        (r#"hex(blob(900, 1))"#, "!`hex` result of 1800 bytes exceeds the limit of 1000"),
     ]);
 }
 
@@ -140,9 +140,9 @@ fn patterns_find_capture_replace_and_split() {
         (r#"regex_replace("a1b22", "([0-9]+)", "<$1>")"#, r#""a<1>b<22>""#),
         (r#"regex_replace("äöü", "", "-")"#, "\"-ä-ö-ü-\""),
         (r#"regex_split("a1b22c", "[0-9]+")"#, r#"["a","b","c"]"#),
-        (r#"regex_is_match("x", "(")"#, "!regex_is_match: the pattern \"(\" cannot be used"),
-        (r#"regex_is_match("x", "(a{1000}){1000}")"#, "!cannot be used"),
-        (r#"regex_replace(repeat("a", 500), "a", "bbb")"#, "!bytes of text, of which 1000 are allowed"),
+        (r#"regex_is_match("x", "(")"#, "!regex_is_match: invalid pattern \"(\""),
+        (r#"regex_is_match("x", "(a{1000}){1000}")"#, "!invalid pattern"),
+        (r#"regex_replace(repeat("a", 500), "a", "bbb")"#, "!bytes exceeds the limit of 1000"),
     ]);
 }
 
@@ -158,9 +158,9 @@ fn texts_are_padded_and_cut() {
     check(&[
         (r#"pad_start("7", 3, "0")"#, "\"007\""),
         (r#"pad_end("ä", 3, "ö")"#, "\"äöö\""),
-        (r#"pad_start("7", 3, "00")"#, "!pad_start: \"00\" is to fill the text; one character is needed"),
-        (r#"pad_start("7", -1, "0")"#, "!pad_start: a length of -1"),
-        (r#"pad_start("7", 9223372036854775807, "0")"#, "!of which 1000 are allowed"),
+        (r#"pad_start("7", 3, "00")"#, "!pad_start: fill must be a single character, got \"00\""),
+        (r#"pad_start("7", -1, "0")"#, "!pad_start: length must not be negative, got -1"),
+        (r#"pad_start("7", 9223372036854775807, "0")"#, "!exceeds the limit of 1000"),
         (r#"split_once("a=b=c", "=")"#, r#"["a","b=c"]"#),
         (r#"split_last("a=b=c", "=")"#, r#"["a=b","c"]"#),
         (r#"split_once("a", "=")"#, "null"),
@@ -170,7 +170,7 @@ fn texts_are_padded_and_cut() {
             r#"["x","x","x"]"#,
         ),
         (r#"repeat("ab", 3)"#, "\"ababab\""),
-        (r#"repeat("ab", 1000)"#, "!of which 1000 are allowed"),
+        (r#"repeat("ab", 1000)"#, "!exceeds the limit of 1000"),
         (r#"lines("a\r\nb\n")"#, r#"["a","b"]"#),
         (r#"join(["a", 1, 2.5], "/")"#, "\"a/1/2.5\""),
         // An array in an array was once cut after 64 characters.
@@ -189,12 +189,12 @@ fn units_and_scales_are_calculated() {
         ("round(bar_to_psi(1), 3)", "14.504"),
         ("[mph_to_kmh(100), kmh_to_mph(160.9344)]", "[160.9344,100]"),
         ("[round(85.449, 1), round(-2.5, 0), round(7, 2)]", "[85.4,-3,7]"),
-        ("round(1.5, 16)", "!round: 16 digits; 0 to 15 are allowed"),
+        ("round(1.5, 16)", "!round: digits must be between 0 and 15, got 16"),
         ("[clamp(5, 0, 3), clamp(-1.5, 0, 3), clamp(2, 0, 3)]", "[3,0,2]"),
-        ("clamp(1, 3, 0)", "!clamp: the least is 3 and the greatest 0"),
+        ("clamp(1, 3, 0)", "!clamp: min (3) must not be greater than max (0)"),
         ("scale(12, 4, 20, 0, 100)", "50"),
-        ("scale(12, 4, 4, 0, 100)", "!scale: the scale of what comes in is from 4 to 4"),
-        (r#"c_to_f("hot")"#, "!c_to_f: \"hot\" is string; a number is needed"),
+        ("scale(12, 4, 4, 0, 100)", "!scale: input range must not be empty, got 4 to 4"),
+        (r#"c_to_f("hot")"#, "!c_to_f: expected a number, got \"hot\""),
     ]);
 }
 
@@ -210,24 +210,21 @@ fn numbers_in_bytes_are_read_and_written() {
         (r#"from_hex("42ab0000").unpack(0, "f32be")"#, "85.5"),
         (r#"from_hex("000042ab").swap_words().unpack(0, "f32be")"#, "85.5"),
         (r#"hex(swap_bytes(from_hex("01020304")))"#, "\"02010403\""),
-        (r#"swap_words(from_hex("010203"))"#, "!swap_words: a blob of 3 bytes; a multiple of 4 is needed"),
+        (r#"swap_words(from_hex("010203"))"#, "!swap_words: blob length must be a multiple of 4, got 3"),
         (r#"from_hex("00010002").unpack(0, "u16be", 2)"#, "[1,2]"),
-        (
-            r#"from_hex("0001").unpack(1, "u16be")"#,
-            "!unpack: 1 of \"u16be\" at 1 are beyond the blob, which has 2 bytes",
-        ),
-        (r#"from_hex("0001").unpack(-1, "u8")"#, "!beyond the blob"),
-        (r#"from_hex("0001").unpack(0, "u8", 9223372036854775807)"#, "!beyond the blob"),
-        (r#"from_hex("0001").unpack(0, "u16")"#, "!unpack: \"u16\" is no form of a number"),
+        (r#"from_hex("0001").unpack(1, "u16be")"#, "!unpack: 1 x u16be at offset 1 is out of bounds for a 2-byte blob"),
+        (r#"from_hex("0001").unpack(-1, "u8")"#, "!out of bounds"),
+        (r#"from_hex("0001").unpack(0, "u8", 9223372036854775807)"#, "!out of bounds"),
+        (r#"from_hex("0001").unpack(0, "u16")"#, "!unpack: invalid number format \"u16\""),
         (r#"hex(pack(-123, "i16be"))"#, "\"ff85\""),
         (r#"hex(pack(85.5, "f32le"))"#, "\"0000ab42\""),
         (r#"hex(pack(85.5, "f64be"))"#, "\"4055600000000000\""),
         (r#"hex(pack(json("18446744073709551615"), "u64le"))"#, "\"ffffffffffffffff\""),
         (r#"hex(pack([1, 2.0], "u16be"))"#, "\"00010002\""),
-        (r#"pack(70000, "u16be")"#, "!pack: 70000 is no integer from 0 to 65535"),
-        (r#"pack(1.5, "u8")"#, "!pack: 1.5 is no integer from 0 to 255"),
+        (r#"pack(70000, "u16be")"#, "!pack: expected an integer between 0 and 65535, got 70000"),
+        (r#"pack(1.5, "u8")"#, "!pack: expected an integer between 0 and 255, got 1.5"),
         ("[to_signed(0xffff, 16), to_signed(5, 64), to_signed(-1, 8)]", "[-1,5,-1]"),
-        ("to_signed(1, 0)", "!to_signed: 0 bits; 1 to 64 are allowed"),
+        ("to_signed(1, 0)", "!to_signed: bit count must be between 1 and 64, got 0"),
         (r#"flags(5, ["a", "b", "", "c"])"#, r#"{"a":true,"b":false,"c":false}"#),
     ]);
 }
@@ -245,10 +242,13 @@ fn structures_are_walked_flattened_and_merged() {
         ),
         (r#"flatten(#{}, "/")"#, "{}"),
         (r#"unflatten(#{"a/b": 1, "a/c/0": 2, "a/c/1/d": 3}, "/")"#, r#"{"a":{"b":1,"c":[2,{"d":3}]}}"#),
-        (r#"unflatten(#{"a": 1, "a/b": 2}, "/")"#, "!unflatten: \"a/b\" and another key want the same place"),
-        (r#"unflatten(#{"a": 1}, "")"#, "!unflatten: an empty separator"),
+        (r#"unflatten(#{"a": 1, "a/b": 2}, "/")"#, "!unflatten: key \"a/b\" conflicts with another key"),
+        (r#"unflatten(#{"a": 1}, "")"#, "!unflatten: separator must not be empty"),
         (r#"merge_deep(#{a: #{x: 1, y: 2}, b: 1}, #{a: #{y: 3}, c: [1]})"#, r#"{"a":{"x":1,"y":3},"b":1,"c":[1]}"#),
-        ("let m = #{}; for i in 0..300 { m = #{a: m}; } flatten(m, \"/\")", "!flatten: more than 64 maps and arrays"),
+        (
+            "let m = #{}; for i in 0..300 { m = #{a: m}; } flatten(m, \"/\")",
+            "!flatten: value is nested more than 64 levels deep",
+        ),
     ]);
 }
 

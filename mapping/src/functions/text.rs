@@ -12,10 +12,10 @@ pub(super) fn module() -> Module {
 fn filling(ctx: &NativeCallContext, text: &str, characters: INT, fill: &str) -> Outcome<String> {
     let mut letters = fill.chars();
     let (Some(fill), None) = (letters.next(), letters.next()) else {
-        return Err(failed(ctx, format!("\"{fill}\" is to fill the text; one character is needed")));
+        return Err(failed(ctx, format!("fill must be a single character, got {fill:?}")));
     };
     let characters = usize::try_from(characters)
-        .map_err(|_| failed(ctx, format!("a length of {characters}; 0 or more is needed")))?;
+        .map_err(|_| failed(ctx, format!("length must not be negative, got {characters}")))?;
     let missing = characters.saturating_sub(text.chars().count());
     text_fits(ctx, missing.saturating_mul(fill.len_utf8()).saturating_add(text.len()))?;
     Ok(std::iter::repeat_n(fill, missing).collect())
@@ -28,13 +28,13 @@ fn halves(parts: Option<(&str, &str)>) -> Dynamic {
 #[export_module]
 #[expect(unreachable_pub, reason = "the macro registers what is public")]
 mod text_functions {
-    /// Pads the text at the start with the character `fill` to the given number of characters.
+    /// Left-pads a string with the character `fill` to the given length.
     #[rhai_fn(return_raw)]
     pub fn pad_start(ctx: NativeCallContext, text: &str, characters: INT, fill: &str) -> Outcome<String> {
         Ok(filling(&ctx, text, characters, fill)? + text)
     }
 
-    /// Pads the text at the end with the character `fill` to the given number of characters.
+    /// Right-pads a string with the character `fill` to the given length.
     #[rhai_fn(return_raw)]
     pub fn pad_end(ctx: NativeCallContext, text: &str, characters: INT, fill: &str) -> Outcome<String> {
         Ok(format!("{text}{}", filling(&ctx, text, characters, fill)?))
@@ -50,42 +50,43 @@ mod text_functions {
         halves(text.rsplit_once(separator))
     }
 
-    /// Returns the part before the first `separator`, or the whole text if there is none.
+    /// Returns the part before the first `separator`, or the whole string if there is none.
     pub fn before(text: &str, separator: &str) -> ImmutableString {
         text.split_once(separator).map_or(text, |(before, _)| before).into()
     }
 
-    /// Returns the part after the first `separator`, or an empty text if there is none.
+    /// Returns the part after the first `separator`, or an empty string if there is none.
     pub fn after(text: &str, separator: &str) -> ImmutableString {
         text.split_once(separator).map_or("", |(_, after)| after).into()
     }
 
-    /// Returns the text without `prefix`, or the whole text if it does not begin with `prefix`.
+    /// Returns the string without `prefix`, or the whole string if it does not begin with `prefix`.
     pub fn strip_prefix(text: &str, prefix: &str) -> ImmutableString {
         text.strip_prefix(prefix).unwrap_or(text).into()
     }
 
-    /// Returns the text without `suffix`, or the whole text if it does not end with `suffix`.
+    /// Returns the string without `suffix`, or the whole string if it does not end with `suffix`.
     pub fn strip_suffix(text: &str, suffix: &str) -> ImmutableString {
         text.strip_suffix(suffix).unwrap_or(text).into()
     }
 
-    /// Returns the text repeated `times` times.
+    /// Returns the string repeated `times` times.
     #[rhai_fn(return_raw)]
     pub fn repeat(ctx: NativeCallContext, text: &str, times: INT) -> Outcome<String> {
-        let count = usize::try_from(times).map_err(|_| failed(&ctx, format!("{times} times; 0 or more is needed")))?;
+        let count =
+            usize::try_from(times).map_err(|_| failed(&ctx, format!("count must not be negative, got {times}")))?;
         text_fits(&ctx, count.saturating_mul(text.len()))?;
         Ok(text.repeat(if text.is_empty() { 0 } else { count }))
     }
 
-    /// Returns the lines of the text as an array, without line endings.
+    /// Returns the lines of a string as an array, without line endings.
     #[rhai_fn(return_raw)]
     pub fn lines(ctx: NativeCallContext, text: &str) -> Outcome<Array> {
         array_fits(&ctx, text.lines().count())?;
         Ok(text.lines().map(Into::into).collect())
     }
 
-    /// Joins the values of an array into one text, with `separator` between them.
+    /// Joins the values of an array into one string, with `separator` between them.
     #[rhai_fn(return_raw)]
     pub fn join(ctx: NativeCallContext, values: Array, separator: &str) -> Outcome<String> {
         let mut out = String::new();

@@ -20,14 +20,13 @@ pub(super) fn module() -> Module {
 /// Returns a time zone by its name in the IANA database, or by a UTC offset.
 fn zone_of(ctx: &NativeCallContext, zone: &str) -> Outcome<TimeZone> {
     let found = offset_of(zone).map(TimeZone::fixed).or_else(|| TimeZone::get(zone).ok());
-    let allowed = "a name such as Europe/Berlin, an offset such as +01:00, and Z are allowed";
-    found.ok_or_else(|| failed(ctx, format!("\"{zone}\" is no time zone; {allowed}")))
+    let allowed = "expected a name such as Europe/Berlin, an offset such as +01:00, or Z";
+    found.ok_or_else(|| failed(ctx, format!("unknown time zone {zone:?}: {allowed}")))
 }
 
 fn in_zone(ctx: &NativeCallContext, time_ms: INT, zone: &str) -> Outcome<Zoned> {
-    let time = Timestamp::from_millisecond(time_ms).map_err(|_| {
-        failed(ctx, format!("{time_ms} is no time in milliseconds; the years -9999 to 9999 are allowed"))
-    })?;
+    let time = Timestamp::from_millisecond(time_ms)
+        .map_err(|_| failed(ctx, format!("timestamp {time_ms} ms is out of range (years -9999 to 9999)")))?;
     Ok(time.to_zoned(zone_of(ctx, zone)?))
 }
 
@@ -45,15 +44,18 @@ fn offset_of(text: &str) -> Option<Offset> {
 
 fn formatted(ctx: &NativeCallContext, format: &str, time: &Zoned) -> Outcome<String> {
     check_format(ctx, format)?;
-    strtime::format(format, time).map_err(|error| failed(ctx, format!("the format \"{format}\": {error}")))
+    strtime::format(format, time).map_err(|error| failed(ctx, format!("invalid time format {format:?}: {error}")))
 }
 
 fn check_format(ctx: &NativeCallContext, format: &str) -> Outcome<()> {
     if format.len() > FORMAT_BYTES_MAX {
-        return Err(failed(ctx, format!("a format of {} bytes; {FORMAT_BYTES_MAX} are allowed", format.len())));
+        return Err(failed(ctx, format!("time format must be at most {FORMAT_BYTES_MAX} bytes, got {}", format.len())));
     }
     if !format.contains('%') {
-        return Err(failed(ctx, format!("\"{format}\" is no format such as \"%F %T\"; a zone follows the format")));
+        return Err(failed(
+            ctx,
+            format!("invalid time format {format:?} (hint: pass a format such as \"%F %T\" before the time zone)"),
+        ));
     }
     Ok(())
 }
@@ -72,36 +74,37 @@ fn parsed(text: &str, format: &str, usual: TimeZone) -> Result<INT, jiff::Error>
 #[export_module]
 #[expect(unreachable_pub, reason = "the macro registers what is public")]
 mod time_functions {
-    /// Returns the start time of the call, in milliseconds since 1970 (UTC).
+    /// Returns the time at which the call started, in milliseconds since the Unix epoch.
     #[rhai_fn(return_raw)]
     pub fn now(ctx: NativeCallContext) -> Outcome<INT> {
         let now = with_call(&ctx, |call| call.now_unix_ms)?;
         INT::try_from(now).map_err(|error| failed(&ctx, error))
     }
 
-    /// Parses a time in the format of RFC 3339: `2026-11-28T20:15:00.250Z`, `2026-11-28 21:15:00+01:00`.
+    /// Parses an RFC 3339 timestamp, such as `2026-11-28T20:15:00.250Z` or `2026-11-28 21:15:00+01:00`.
     #[rhai_fn(return_raw)]
     pub fn parse_time(ctx: NativeCallContext, text: &str) -> Outcome<INT> {
         match text.parse::<Timestamp>() {
             Ok(time) => Ok(time.as_millisecond()),
-            Err(error) => Err(failed(&ctx, format!("\"{text}\" is no time of RFC 3339: {error}"))),
+            Err(error) => Err(failed(&ctx, format!("invalid RFC 3339 timestamp {text:?}: {error}"))),
         }
     }
 
-    /// Parses a time in a strptime format such as `%d.%m.%Y %H:%M:%S`. A time without an offset (`%z`) or the name of a
-    /// zone (`%Q`) is in UTC.
+    /// Parses a time with a strptime format such as `%d.%m.%Y %H:%M:%S`. Assumes UTC unless there is an offset (`%z`)
+    /// or a zone name (`%Q`).
     #[rhai_fn(name = "parse_time", return_raw)]
     pub fn parse_time_as(ctx: NativeCallContext, text: &str, format: &str) -> Outcome<INT> {
         parse_time_in(ctx, text, format, "Z")
     }
 
-    /// Parses the local time of a zone, such as `Europe/Berlin` or `+01:00`. Of the hour that a change of the clocks
-    /// repeats, the first one counts. A time in the hour that is skipped moves forward.
+    /// Parses a local time in a zone such as `Europe/Berlin` or `+01:00`. At daylight saving changes, an ambiguous time
+    /// resolves to the earlier instant, and a skipped time is shifted forward.
     #[rhai_fn(name = "parse_time", return_raw)]
     pub fn parse_time_in(ctx: NativeCallContext, text: &str, format: &str, zone: &str) -> Outcome<INT> {
         check_format(&ctx, format)?;
         let zone = zone_of(&ctx, zone)?;
-        parsed(text, format, zone).map_err(|error| failed(&ctx, format!("\"{text}\" as \"{format}\": {error}")))
+        parsed(text, format, zone)
+            .map_err(|error| failed(&ctx, format!("failed to parse {text:?} with format {format:?}: {error}")))
     }
 
     /// Formats a time as RFC 3339, in UTC.
@@ -147,7 +150,7 @@ mod time_functions {
         Ok(parts.into_iter().map(|(name, value)| (name.into(), INT::from(value).into())).collect())
     }
 
-    /// Returns the milliseconds of a duration such as `"250ms"` or `"1h30m"`. The units are ms, s, m, h, d and w.
+    /// Converts a duration such as `"250ms"` or `"1h30m"` to milliseconds. The units are ms, s, m, h, d and w.
     #[rhai_fn(return_raw)]
     pub fn duration(ctx: NativeCallContext, text: &str) -> Outcome<INT> {
         primer_core::quantity::duration_ms(text)

@@ -92,19 +92,19 @@ pub enum LookupError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The name is not valid for a table.
-    #[error("\"{0}\" cannot be the name of a table: letters, digits, _ and - are allowed")]
+    #[error("invalid table name {0:?}: must be 1 to 128 letters, digits, underscores or hyphens")]
     Name(String),
     /// Another file defines the same table.
-    #[error("{} is the same table", .0.display())]
+    #[error("table is also defined by {}", .0.display())]
     Twice(PathBuf),
     /// The file is too large.
-    #[error("{0} bytes, of which {FILE_BYTES_MAX} are allowed")]
+    #[error("file exceeds the maximum size of {FILE_BYTES_MAX} bytes")]
     Bytes(u64),
     /// The table has too many rows.
-    #[error("more than {ROWS_MAX} rows")]
+    #[error("too many rows (maximum {ROWS_MAX})")]
     Rows,
     /// There are too many tables.
-    #[error("more than {TABLES_MAX} tables")]
+    #[error("lookup table limit reached ({TABLES_MAX})")]
     Tables,
     /// The content does not match the format given by the file extension.
     #[error("line {line}: {what}")]
@@ -117,6 +117,17 @@ pub enum LookupError {
     /// The file has no descriptors that can be used.
     #[error("{0}")]
     Descriptors(String),
+}
+
+impl primer_diagnostic::Hint for LookupError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Twice(_) => Some("rename or delete one of the two files".to_owned()),
+            #[cfg(feature = "protobuf")]
+            Self::Descriptors(_) => Some(format!("generate the file with `{}`", protobuf::HOW_TO)),
+            _ => None,
+        }
+    }
 }
 
 /// Table files found by the last scan of the directory.

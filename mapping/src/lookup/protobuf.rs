@@ -16,11 +16,11 @@ const MESSAGE_ELEMENTS: usize = 32;
 /// Depth of nested messages at which prost gives up.
 const DEPTH_MAX: usize = 100;
 
-const HOW_TO: &str = "protoc --include_imports --descriptor_set_out=NAME.desc NAME.proto";
+pub(super) const HOW_TO: &str = "protoc --include_imports --descriptor_set_out=NAME.desc NAME.proto";
 
 pub(super) fn table(bytes: &[u8]) -> Result<Table, LookupError> {
     let types = DescriptorPool::decode(bytes);
-    let types = types.map_err(|error| LookupError::Descriptors(format!("{error}; write the file with `{HOW_TO}`")))?;
+    let types = types.map_err(|error| LookupError::Descriptors(format!("invalid protobuf descriptor set: {error}")))?;
     Ok(Table { types, ..Table::default() })
 }
 
@@ -29,17 +29,26 @@ pub(super) fn decode(lookups: &Lookups, name: &str, bytes: &[u8]) -> Result<Dyna
     let elements_max = meter::memory_bytes() / VALUE_BYTES;
     // If several files have the type, the first by name counts at every node.
     let found = lookups.names().iter().find_map(|table| lookups.table(table)?.types.get_message_by_name(name));
-    let unknown = || format!("no descriptor file has the type {name:?}; name it with its package, and see `{HOW_TO}`");
+    let unknown = || {
+        format!(
+            "unknown message type {name:?} (hint: include the package name, and generate a descriptor file with \
+             `{HOW_TO}`)"
+        )
+    };
     let descriptor = found.ok_or_else(unknown)?;
     let mut elements = 0;
     // The decoder stops at the same fault, and names it.
     let _ = count(&descriptor, &mut &*bytes, 0, &mut elements);
     if elements > elements_max {
-        return Err(format!("more than {elements_max} values, with {MESSAGE_ELEMENTS} for each nested message"));
+        return Err(format!(
+            "message has more than {elements_max} values (each nested message counts as {MESSAGE_ELEMENTS})"
+        ));
     }
     let message = DynamicMessage::decode(descriptor, bytes);
-    let message = message.map_err(|error| format!("the bytes are no {name}: {error}"))?;
-    Converter { room: elements_max }.message(&message).ok_or_else(|| format!("more than {elements_max} values"))
+    let message = message.map_err(|error| format!("invalid {name} message: {error}"))?;
+    Converter { room: elements_max }
+        .message(&message)
+        .ok_or_else(|| format!("message has more than {elements_max} values"))
 }
 
 /// Adds the values that decoding would make to `elements`, without making them. Returns `None` at the first fault.

@@ -32,7 +32,7 @@ fn csv(text: &[u8]) -> Result<Table, LookupError> {
     let mut reader = csv::ReaderBuilder::new().trim(csv::Trim::All).from_reader(text);
     let columns: Vec<String> = reader.headers().map_err(unreadable)?.iter().map(str::to_owned).collect();
     let Some(key_column) = columns.first() else {
-        return Err(LookupError::Malformed { line: 1, what: "no columns".to_owned() });
+        return Err(LookupError::Malformed { line: 1, what: "missing header row".to_owned() });
     };
     let mut rows: HashMap<String, Dynamic> = HashMap::new();
     for record in reader.records() {
@@ -43,7 +43,7 @@ fn csv(text: &[u8]) -> Result<Table, LookupError> {
         let mut row: Map = cells.map(|(column, cell)| (column.into(), value_of(cell))).collect();
         row.insert(key_column.into(), key.into());
         if rows.insert(key.to_owned(), row.into()).is_some() {
-            return Err(LookupError::Malformed { line, what: format!("the key \"{key}\" is there twice") });
+            return Err(LookupError::Malformed { line, what: format!("duplicate key {key:?}") });
         }
         if rows.len() > ROWS_MAX {
             return Err(LookupError::Rows);
@@ -84,7 +84,7 @@ fn json(text: &[u8]) -> Result<Table, LookupError> {
     } else {
         keyed(value.into_array().map_err(|found| LookupError::Malformed {
             line: 1,
-            what: format!("{found}; an object, or an array of objects, is needed"),
+            what: format!("expected an object or an array of objects, got {found}"),
         })?)?
     };
     if rows.len() > ROWS_MAX { Err(LookupError::Rows) } else { Ok(Table::of_rows(rows, Vec::new())) }
@@ -99,10 +99,10 @@ fn keyed(elements: Vec<Dynamic>) -> Result<HashMap<String, Dynamic>, LookupError
             .and_then(|map| ["key", "id", "name"].iter().find_map(|member| map.get(*member)).and_then(key_of));
         let wrong = |what: String| LookupError::Malformed { line: 1, what };
         let key = key.ok_or_else(|| {
-            wrong(format!("element {place} has no member key, id or name that is a text or an integer"))
+            wrong(format!("element {place} must have a `key`, `id` or `name` field that is a string or integer"))
         })?;
         if rows.contains_key(&key) {
-            return Err(wrong(format!("the key \"{key}\" is there twice, again in element {place}")));
+            return Err(wrong(format!("duplicate key {key:?} in element {place}")));
         }
         rows.insert(key, row);
     }

@@ -14,25 +14,24 @@ type Outcome<T> = Result<T, Box<EvalAltResult>>;
 pub(crate) fn module(lookups: &Arc<Lookups>) -> Module {
     let mut module = Module::new();
     let tables = Arc::clone(lookups);
-    declared(&["table: &str", "key: text or INT", "map, value or ()"], &[
-        "/// The row of a key in a table, as a map; `()` if the table has no such key. A table that there is not is an \
-         error.",
+    declared(&["table: &str", "key: string or INT", "map, value or ()"], &[
+        "/// Returns the row for a key as a map, or `()` if the key is not found. Fails if the table does not exist.",
     ])
     .set_into_module(&mut module, move |ctx: NativeCallContext, table: &str, key: Dynamic| -> Outcome<Dynamic> {
         Ok(row(&ctx, &tables, table, &key)?.unwrap_or_default())
     });
     let tables = Arc::clone(lookups);
-    declared(&["table: &str", "key: text or INT", "column: &str", "value or ()"], &[
-        "/// A column of the row of a key in a table; `()` if the table has no such key, or the row nothing in this \
-         column.",
-    ])
+    declared(
+        &["table: &str", "key: string or INT", "column: &str", "value or ()"],
+        &["/// Returns one column of the row for a key, or `()` if the key is not found or the cell is empty."],
+    )
     .set_into_module(&mut module, move |ctx: NativeCallContext, table: &str, key: Dynamic, column: &str| {
         cell(&ctx, &tables, table, &key, column).map(Option::unwrap_or_default)
     });
     let tables = Arc::clone(lookups);
     declared(
-        &["table: &str", "key: text or INT", "column: &str", "default: ?", "value"],
-        &["/// A column of the row of a key in a table; `default` where there is nothing."],
+        &["table: &str", "key: string or INT", "column: &str", "default: ?", "value"],
+        &["/// Returns one column of the row for a key, or `default` if there is no value."],
     )
     .set_into_module(
         &mut module,
@@ -45,7 +44,7 @@ pub(crate) fn module(lookups: &Arc<Lookups>) -> Module {
         .in_global_namespace()
         .with_params_info(["table: &str", "Map"])
         .with_comments([
-            "/// All of a table: its keys and their rows. Tables of more entries than a map may have are an error.",
+            "/// Returns the whole table as a map from keys to rows. Fails if the table exceeds the map size limit.",
         ])
         .set_into_module(&mut module, move |ctx: NativeCallContext, table: &str| all(&ctx, &tables, table));
     let tables = Arc::clone(lookups);
@@ -53,9 +52,10 @@ pub(crate) fn module(lookups: &Arc<Lookups>) -> Module {
         .in_global_namespace()
         .with_params_info(["message_type: &str", "bytes: Blob", "Map"])
         .with_comments([
-            "/// Decodes a message of Protocol Buffers, such as `protobuf(\"plant.Reading\", msg.payload)`. The type \
-             comes from a file `NAME.desc` beside the tables. Fields have their names from the `.proto` file, values \
-             of enums are texts, and an absent field is its default, or `()` if the format can tell the two apart.",
+            "/// Decodes a Protocol Buffers message, as in `protobuf(\"plant.Reading\", msg.payload)`. Types are \
+             loaded from `NAME.desc` files in the rules directory. Fields keep their `.proto` names, and enum \
+             values become strings. An absent field is `()` if it tracks presence, and otherwise has its default \
+             value.",
         ])
         .set_into_module(&mut module, move |name: &str, bytes: Blob| -> Outcome<Dynamic> {
             decode(&tables, name, &bytes).map_err(|why| format!("protobuf: {why}").into())
@@ -64,7 +64,7 @@ pub(crate) fn module(lookups: &Arc<Lookups>) -> Module {
 }
 
 #[cfg(not(feature = "protobuf"))]
-pub(super) const NO_PROTOBUF: &str = "this program was built without the feature `protobuf`";
+pub(super) const NO_PROTOBUF: &str = "this binary was built without the `protobuf` feature";
 
 #[cfg(not(feature = "protobuf"))]
 fn decode(_: &Lookups, _: &str, _: &[u8]) -> Result<Dynamic, String> {
@@ -78,10 +78,10 @@ fn declared(params: &[&str], comments: &[&str]) -> FuncRegistration {
 fn table(ctx: &NativeCallContext, lookups: &Lookups, name: &str) -> Outcome<Arc<Table>> {
     lookups.table(name).ok_or_else(|| {
         let what = match lookups.names().as_slice() {
-            [] => "there are none".to_owned(),
-            names => format!("there are {}", names.join(", ")),
+            [] => "no tables are loaded".to_owned(),
+            names => format!("available: {}", names.join(", ")),
         };
-        format!("{}: no table \"{name}\"; {what}", ctx.fn_name()).into()
+        format!("{}: table {name:?} not found ({what})", ctx.fn_name()).into()
     })
 }
 
@@ -97,7 +97,7 @@ fn with_row<R>(
         Ok(text) => table.rows.get(text.as_str()),
         Err(found) => {
             let key = key_of(key)
-                .ok_or_else(|| format!("{}: the key is {found}; a text or an integer is needed", ctx.fn_name()))?;
+                .ok_or_else(|| format!("{}: key must be a string or integer, got {found}", ctx.fn_name()))?;
             table.rows.get(&key)
         }
     };
@@ -118,7 +118,11 @@ fn cell(
     let cell = with_row(ctx, lookups, name, key, |table, row| {
         if !table.columns.is_empty() && !table.columns.iter().any(|known| known == column) {
             let known = table.columns.join(", ");
-            return Err(format!("{}: no column \"{column}\" in \"{name}\"; there are {known}", ctx.fn_name()).into());
+            return Err(format!(
+                "{}: column {column:?} not found in table {name:?} (available: {known})",
+                ctx.fn_name()
+            )
+            .into());
         }
         Ok(row.as_map_ref().ok().and_then(|map| map.get(column).cloned()))
     })?;
@@ -129,7 +133,7 @@ fn all(ctx: &NativeCallContext, lookups: &Lookups, name: &str) -> Outcome<Map> {
     let table = table(ctx, lookups, name)?;
     let limit = ctx.engine().max_map_size();
     if limit != 0 && table.rows.len() > limit {
-        let what = format!("{}: {} entries, of which {limit} are allowed", ctx.fn_name(), table.rows.len());
+        let what = format!("`{}` result of {} entries exceeds the limit of {limit}", ctx.fn_name(), table.rows.len());
         return Err(EvalAltResult::ErrorDataTooLarge(what, Position::NONE).into());
     }
     Ok(table.rows.iter().map(|(key, row)| (key.as_str().into(), row.clone())).collect())

@@ -52,14 +52,17 @@ fn rows_and_cells_are_looked_up() {
         assert_eq!(bench.json(script), expected, "{script}");
     }
     for (script, part) in [
-        (r#"lookup("device", 1)"#, "lookup: no table \"device\"; there are devices, limits, sites"),
-        (r#"lookup("devices", 18, "colour")"#, "no column \"colour\" in \"devices\"; there are serial, name, floor"),
-        (r#"lookup("devices", 1.5)"#, "lookup: the key is f64; a text or an integer is needed"),
+        (r#"lookup("device", 1)"#, "lookup: table \"device\" not found (available: devices, limits, sites)"),
+        (
+            r#"lookup("devices", 18, "colour")"#,
+            "column \"colour\" not found in table \"devices\" (available: serial, name, floor",
+        ),
+        (r#"lookup("devices", 1.5)"#, "lookup: key must be a string or integer, got f64"),
     ] {
         let found = bench.json(script);
         assert!(found.contains(part), "{script}: {found}");
     }
-    assert!(Bench::new().json(r#"lookup("x", 1)"#).contains("there are none"));
+    assert!(Bench::new().json(r#"lookup("x", 1)"#).contains("no tables are loaded"));
 }
 
 #[test]
@@ -68,12 +71,12 @@ fn what_is_no_table_is_an_error_that_says_where() {
     let lookups = Lookups::default();
     for (format, text, expected) in [
         (LookupFormat::Csv, "a,b\n1,2\n3\n", "line 3"),
-        (LookupFormat::Csv, "a,b\n1,2\n1,3\n", "line 3: the key \"1\" is there twice"),
-        (LookupFormat::Csv, "", "line 1: no columns"),
+        (LookupFormat::Csv, "a,b\n1,2\n1,3\n", "line 3: duplicate key \"1\""),
+        (LookupFormat::Csv, "", "line 1: missing header row"),
         (LookupFormat::Json, "{\"a\":\n}", "line 2: column"),
-        (LookupFormat::Json, "7", "line 1: i64; an object, or an array of objects, is needed"),
-        (LookupFormat::Json, "[{\"x\": 1}]", "element 0 has no member key, id or name"),
-        (LookupFormat::Json, "[{\"id\": 1}, {\"id\": \"1\"}]", "the key \"1\" is there twice, again in element 1"),
+        (LookupFormat::Json, "7", "line 1: expected an object or an array of objects, got i64"),
+        (LookupFormat::Json, "[{\"x\": 1}]", "element 0 must have a `key`, `id` or `name` field"),
+        (LookupFormat::Json, "[{\"id\": 1}, {\"id\": \"1\"}]", "duplicate key \"1\" in element 1"),
     ] {
         let error = lookups.set("t", format, text.as_bytes()).expect_err(text).to_string();
         assert!(error.contains(expected), "{text}: {error}");
@@ -120,7 +123,7 @@ fn two_files_of_a_table_are_told_and_neither_is_taken() {
     assert_eq!(reload(&lookups), ["t 1"]);
     directory.replace("t.json", "{}");
     let said = reload(&lookups);
-    assert!(said.len() == 1 && said[0].contains("is the same table"), "{said:?}");
+    assert!(said.len() == 1 && said[0].contains("is also defined by"), "{said:?}");
     assert!(reload(&lookups).is_empty());
     assert_eq!(lookups.table("t").map(|table| table.rows.len()), Some(1));
     fs::remove_file(directory.file("t.csv")).expect("removed");
@@ -135,8 +138,8 @@ fn a_file_that_is_too_long_and_a_bad_name_are_told() {
     file.set_len(FILE_BYTES_MAX + 1).expect("long");
     directory.replace("bad name.json", "{}");
     let said = reload(&lookups);
-    assert!(said.iter().any(|said| said.contains("16777217 bytes, of which 16777216 are allowed")), "{said:?}");
-    assert!(said.iter().any(|said| said.contains("\"bad name\" cannot be the name of a table")), "{said:?}");
+    assert!(said.iter().any(|said| said.contains("exceeds the maximum size of 16777216 bytes")), "{said:?}");
+    assert!(said.iter().any(|said| said.contains("invalid table name \"bad name\"")), "{said:?}");
 }
 
 #[test]

@@ -11,10 +11,10 @@ use serde_json::{Map, Value, json};
 #[non_exhaustive]
 pub enum RecordError {
     /// The value is not an object.
-    #[error("a message is a JSON object, such as {{\"topic\":\"a/b\",\"payload\":\"21.5\"}}, and not {0}")]
+    #[error("message must be a JSON object such as {{\"topic\":\"a/b\",\"payload\":\"21.5\"}}, got {0}")]
     NoObject(String),
     /// The object has unknown members.
-    #[error("a message has no member {names}; it may have {}", allowed.join(", "))]
+    #[error("unknown field {names}, expected one of: {}", allowed.join(", "))]
     Unknown {
         /// Names of the unknown members.
         names: String,
@@ -22,10 +22,16 @@ pub enum RecordError {
         allowed: &'static [&'static str],
     },
     /// A required member is missing.
-    #[error("the member {0} is missing")]
+    #[error("missing field {0:?}")]
     Missing(&'static str),
+    /// Two mutually exclusive fields are both present.
+    #[error("fields {0:?} and {1:?} cannot be used together")]
+    Conflict(&'static str, &'static str),
+    /// A field is too long for an MQTT property.
+    #[error("field {0:?} must be at most 65,535 bytes long")]
+    TooLong(&'static str),
     /// A member has an invalid value.
-    #[error("the member {member:?} is {is}; it is to be {allowed}")]
+    #[error("field {member:?} must be {allowed}, got {is}")]
     Bad {
         /// Name of the member.
         member: &'static str,
@@ -55,19 +61,21 @@ impl<'v> Members<'v> {
     }
 
     pub(super) fn text(&self, name: &'static str) -> Result<Option<&'v str>, RecordError> {
-        self.get(name).map(|value| value.as_str().ok_or_else(|| bad(name, value, "a text"))).transpose()
+        self.get(name).map(|value| value.as_str().ok_or_else(|| bad(name, value, "a string"))).transpose()
     }
 
     pub(super) fn number(&self, name: &'static str, least: u64, most: u64) -> Result<Option<u64>, RecordError> {
         let Some(value) = self.get(name) else { return Ok(None) };
         let number = value.as_u64().filter(|number| (least..=most).contains(number));
-        let allowed = || if most == u64::MAX { "a whole number".to_owned() } else { format!("{least} to {most}") };
+        let allowed = || {
+            if most == u64::MAX { "a non-negative integer".to_owned() } else { format!("between {least} and {most}") }
+        };
         number.map(Some).ok_or_else(|| bad(name, value, allowed()))
     }
 
     pub(super) fn queue(&self, member: &'static str) -> Result<Option<Arc<str>>, RecordError> {
         let Some(queue) = self.text(member)? else { return Ok(None) };
-        let wrong = |error| bad(member, &json!(queue), format!("the name of a queue: {error}"));
+        let wrong = |error| bad(member, &json!(queue), format!("a valid queue name ({error})"));
         name::check(queue).map(|()| Some(queue.into())).map_err(wrong)
     }
 
@@ -79,7 +87,7 @@ impl<'v> Members<'v> {
     /// Returns the bytes of a member: a text under `name`, or base64 under `packed`.
     pub(super) fn bytes(&self, name: &'static str, packed: &'static str) -> Result<Option<Vec<u8>>, RecordError> {
         match (self.text(name)?, self.base64(packed)?) {
-            (Some(_), Some(_)) => Err(bad(packed, &json!(format!("beside {name}")), "there alone")),
+            (Some(_), Some(_)) => Err(RecordError::Conflict(name, packed)),
             (text, bytes) => Ok(bytes.or_else(|| text.map(|text| text.as_bytes().to_vec()))),
         }
     }

@@ -8,6 +8,7 @@ use std::{
 
 use primer::error::TableError;
 use tokio::{sync::watch, task::JoinHandle};
+use tracing::Instrument;
 
 use super::{
     Shared, common_scripts,
@@ -18,13 +19,13 @@ use super::{
     rule_queue::{self, RuleQueue},
 };
 use crate::{
-    load_error::{LoadError, LoadErrors},
+    load_error::{LoadError, LoadErrors, summarize},
     message::Stage,
     ruleset::Ruleset,
 };
 
 /// Log message for a change that the script table cannot store.
-pub(crate) const UNKEPT: &str = "a script is not kept: it acts, and the next start does not know of it";
+pub(crate) const UNKEPT: &str = "failed to save script change; it is in effect now but will be lost on restart";
 
 /// Requested change of a script.
 #[derive(Debug, Clone)]
@@ -110,7 +111,13 @@ impl Active {
             for name in wrong {
                 if let Some(text) = texts.remove(&name) {
                     let why = told(&errors, &name);
-                    tracing::error!(script = name, "a stored script is not loaded:\n{why}");
+                    let error = summarize(&why);
+                    tracing::error!(
+                        script = name,
+                        error = error.message,
+                        hint = error.hint,
+                        "failed to load stored script; skipping it"
+                    );
                     self.fail_file(&name, &text, &why);
                     left_out.insert(name);
                 }
@@ -264,7 +271,7 @@ impl Active {
             let runner = match stays {
                 Some(runner) => {
                     if let Err(error) = place.prepare(&shared.node) {
-                        tracing::error!(rule = rule.id(), %error, "the queue of a rule stays as it was");
+                        tracing::error!(rule = rule.id(), %error, "failed to update rule queue; keeping old settings");
                     }
                     Runner { place, ..runner }
                 }
@@ -279,7 +286,12 @@ impl Active {
             runner.end(shared, None);
         }
         for warning in ruleset.warnings() {
-            tracing::warn!("{warning}");
+            tracing::warn!(
+                script = warning.file,
+                line = warning.line,
+                warning = warning.message,
+                "script loaded with a warning"
+            );
         }
         self.ruleset = ruleset;
     }
@@ -329,19 +341,24 @@ impl Runner {
                 let node = shared.node.clone();
                 let own = place.clone();
                 let rule = queued::run(Arc::clone(shared), Arc::clone(&instance), consumer, stopped);
-                primer::internal::system::spawn_on(&shared.runtime, async move {
+                let task = async move {
                     tokio::select! {
                         biased;
                         () = rule => {}
                         Some(never) = async { Some(own.feed?.run(&node, &own.queue).await) } => match never {},
                     }
-                })
+                };
+                // Error level keeps the span enabled at every log level.
+                let span = tracing::error_span!("rule", rule = &*instance.id);
+                primer::internal::system::spawn_on(&shared.runtime, task.instrument(span))
             }
             Err(error) => {
-                let why = format!("it gets no messages of the queue {:?}: {error}", place.queue);
+                let why = format!("failed to consume from queue {:?}: {error}", place.queue);
                 let before = instance.last_failure.lock().replace(why.clone());
                 if before.as_ref() != Some(&why) {
-                    tracing::error!(rule = &*instance.id, "{why}"); // logged once, because the start is repeated
+                    // Logged once, because the start is repeated.
+                    let rule = &*instance.id;
+                    tracing::error!(rule, queue = place.queue, %error, "failed to start rule; retrying");
                 }
                 primer::internal::system::spawn_on(&shared.runtime, std::future::ready(()))
             }
@@ -373,7 +390,7 @@ fn load(shared: &Shared, texts: &BTreeMap<String, String>) -> Result<Ruleset, Lo
     for rule in ruleset.rules().iter().filter(|rule| rule.stage() == Stage::Queued) {
         if let Some(Err(why)) = RuleQueue::of(rule).map(|place| place.check(&shared.node)) {
             let text = texts.get(rule.file()).map_or("", String::as_str);
-            let message = format!("rule {:?}: {why}", rule.id());
+            let message = why.context(format!("rule {:?}", rule.id()));
             errors.push(LoadError::at_line(rule.file(), text, rule.line(), message));
         }
     }

@@ -85,7 +85,9 @@ pub(super) async fn reset(shared: Arc<Shared>, request: ResetState) -> Result<St
     let call = ClearState { rule: request.rule };
     let Replies { by_node, missing } = shared.node.backend().gather(call, &shared, only.as_deref()).await?;
     let entries = by_node.into_iter().try_fold(0, |sum, (_, cleared)| cleared.map(|count| count.saturating_add(sum)));
-    Ok(StateCleared { entries: entries.map_err(CommandError::unavailable)?, missing })
+    let failed =
+        |error: String| CommandError::unavailable(error).with_hint("check the broker log, then repeat the command");
+    Ok(StateCleared { entries: entries.map_err(failed)?, missing })
 }
 
 /// Returns the node with the one state of a rule. The local copy stands in if the leader is no broker.

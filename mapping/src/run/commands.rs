@@ -10,7 +10,7 @@ use primer_core::topic;
 
 use super::{
     Shared,
-    active::{Candidate, ScriptRequest, Switched, UNKEPT},
+    active::{Candidate, ScriptRequest, Switched},
     cluster_history, cluster_state, cluster_stats, cluster_trace,
     diff::Trial,
     directory, history,
@@ -56,7 +56,7 @@ pub(super) async fn beside<R: Send + 'static>(
 ) -> Result<R, CommandError> {
     let its = Arc::clone(shared);
     let done = primer::internal::system::spawn_blocking(move || act(&its)).await;
-    done.map_err(|_| "it ended in a panic".into())
+    done.map_err(|_| "internal error: rule command panicked".into())
 }
 
 /// Activates a single candidate and waits until the change is durable.
@@ -66,7 +66,9 @@ async fn switch(shared: &Arc<Shared>, one: Candidate) -> Result<Switched, Comman
         return Err(why.clone().into());
     }
     if let Some(why) = &switched.unkept {
-        return Err(CommandError::unavailable(format!("{UNKEPT}: {why}")));
+        return Err(CommandError::unavailable(format!(
+            "script change is in effect but could not be saved, so it will be lost on restart: {why}"
+        )));
     }
     stored(&shared.node).await?;
     Ok(switched)
@@ -93,7 +95,7 @@ fn applied(name: &str, version: Option<u32>, ruleset: &crate::Ruleset) -> Applie
 }
 
 fn unknown(name: &str) -> CommandError {
-    CommandError::not_found(format!("there is no script {name:?}: `primer rule ls` shows those that there are"))
+    CommandError::not_found(format!("script {name:?} not found")).with_hint("list scripts with `primer rule ls`")
 }
 
 async fn get_script(shared: Arc<Shared>, request: GetScript) -> Result<ScriptText, CommandError> {
@@ -103,7 +105,7 @@ async fn get_script(shared: Arc<Shared>, request: GetScript) -> Result<ScriptTex
         let (current, before) = active.library.status(&name).ok_or_else(|| unknown(&name))?;
         let version = request.version.or(current).or(before).ok_or_else(|| unknown(&name))?;
         let text = active.library.text(&name, version);
-        let text = text.ok_or_else(|| format!("the script {name:?} has no version {version}, or not any more"))?;
+        let text = text.ok_or_else(|| format!("version {version} of script {name:?} not found"))?;
         Ok(ScriptText { name, version, text })
     };
     beside(&shared, read).await?
@@ -114,9 +116,9 @@ fn older(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, Stri
     let active = shared.active.lock();
     let (_, before) = active.library.status(name).ok_or_else(|| unknown(name))?;
     let number = version.or(before);
-    let number = number.ok_or_else(|| format!("the script {name:?} has no version before the one that acts"))?;
+    let number = number.ok_or_else(|| format!("script {name:?} has no earlier version to roll back to"))?;
     let text = active.library.text(name, number);
-    Ok((number, text.ok_or_else(|| format!("the script {name:?} has no version {number}, or not any more"))?))
+    Ok((number, text.ok_or_else(|| format!("version {number} of script {name:?} not found"))?))
 }
 
 async fn rollback(shared: Arc<Shared>, request: RollbackScript) -> Result<RolledBack, CommandError> {
@@ -146,7 +148,8 @@ async fn dry_run(shared: Arc<Shared>, request: TryScript) -> Result<Difference, 
 
 async fn reload_now(shared: Arc<Shared>, _: Reload) -> Result<ReloadReport, CommandError> {
     if shared.folder.lock().is_none() {
-        return Err("the node has no directory of rules: start it with --rules DIR, or apply scripts".into());
+        return Err(CommandError::invalid("no rules directory is configured")
+            .with_hint("start the broker with `--rules DIR`, or load a script with `primer rule apply FILE`"));
     }
     let reloaded = reload::beside(&shared).await;
     reload::tell(&reloaded);
@@ -174,12 +177,13 @@ async fn list_functions(shared: Arc<Shared>, _: ListFunctions) -> Result<Functio
 
 async fn list_problems(shared: Arc<Shared>, _: ListProblems) -> Result<RuleProblems, CommandError> {
     let now_ms = shared.node.backend().clock().now_ms();
-    let mut problems = RuleProblems { resting: Vec::new(), misspelled_fields: Vec::new() };
+    let mut problems = RuleProblems { suspended: Vec::new(), failing: Vec::new(), misspelled_fields: Vec::new() };
     for instance in shared.instances() {
-        problems.resting.extend(instance.breaker.is_on(now_ms).then(|| instance.id.to_string()));
+        problems.failing.extend(instance.failing(now_ms));
+        problems.suspended.extend(instance.breaker.is_on(now_ms).then(|| instance.id.to_string()));
         let fields = instance.rule().missing_fields();
         let misspelled = fields.iter().filter(|field| field.is_misspelled && field.is_persistent());
-        problems.misspelled_fields.extend(misspelled.map(|field| format!("rule {}, {field}", instance.id)));
+        problems.misspelled_fields.extend(misspelled.map(|field| format!("rule {:?}, {field}", instance.id)));
     }
     Ok(problems)
 }
@@ -190,7 +194,7 @@ async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<StatusByRule, C
         rows.retain(|row| row.id == *rule);
         if rows.is_empty() {
             shared.instance(rule)?; // names the rules that there are
-            return Err(CommandError::not_found(format!("that node has no rule {rule:?}")));
+            return Err(CommandError::not_found(format!("rule {rule:?} not found on the selected node")));
         }
     }
     Ok(StatusByRule { rules: rows.into_iter().map(|row| (row.id, row.status)).collect(), missing })
@@ -215,7 +219,7 @@ async fn trace(shared: Arc<Shared>, request: TraceRules, context: CommandContext
         shared.instance(rule)?;
     }
     if let Some(filter) = &request.topic {
-        topic::check_filter(filter).map_err(|error| format!("`topic` is to be a topic filter: {filter:?} {error}"))?;
+        topic::check_filter(filter).map_err(|error| format!("invalid topic filter {filter:?}: {error}"))?;
     }
     let bytes_max = context.room.saturating_sub(SPARE);
     let wanted = Wanted { rule: request.rule, topic: request.topic, calls_max, bytes_max };

@@ -32,7 +32,7 @@ pub(super) async fn follow(shared: Weak<Shared>, mut changes: TableWatcher) {
         let Some(shared) = shared.upgrade() else { return };
         // Compiling may take a while.
         if primer::internal::system::spawn_blocking(move || take_over(&shared, &name)).await.is_err() {
-            tracing::error!("taking over a script of another node has panicked");
+            tracing::error!("panic while loading script from cluster");
         }
     }
 }
@@ -48,7 +48,15 @@ fn take_over(shared: &Arc<Shared>, name: &str) {
     let request = if text.is_empty() { ScriptRequest::CommonGone } else { ScriptRequest::Common(text.into_owned()) };
     let switched = active.switch(shared, vec![Candidate { name: name.to_owned(), request }]);
     match switched.failed.first() {
-        Some((_, why)) => tracing::error!("Cannot load the script {name} from another node:\n{why}"),
-        None => tracing::info!("Took over the script {name}, as the cluster has it now"),
+        Some((_, why)) => {
+            let error = crate::load_error::summarize(why);
+            tracing::error!(
+                script = name,
+                error = error.message,
+                hint = error.hint,
+                "failed to load script from cluster"
+            );
+        }
+        None => tracing::info!(script = name, "applied script change from cluster"),
     }
 }

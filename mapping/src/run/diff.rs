@@ -7,6 +7,7 @@ use std::{
 };
 
 use primer::internal::frontend::within;
+use primer_diagnostic::Diagnostic;
 use tokio::time::Instant;
 
 use super::{
@@ -46,16 +47,16 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    pub(super) fn new(request: TryScript) -> Result<Self, String> {
+    pub(super) fn new(request: TryScript) -> Result<Self, Diagnostic> {
         let spare: Result<_, _> = request.messages.iter().flatten().map(record::from_json).collect();
         let typed = request.message.as_ref().map(record::from_json).transpose();
         Ok(Self {
-            typed: typed.map_err(|error| format!("`message`: {error}"))?,
+            typed: typed.map_err(|error| format!("invalid `message`: {error}"))?,
             name: directory::name(&request.name)?,
             text: request.text,
             last: within("last", request.last, 500, 1..=history::MESSAGES_MAX)?,
             histories: BTreeMap::new(),
-            spare: spare.map_err(|error| format!("`messages`: {error}"))?,
+            spare: spare.map_err(|error| format!("invalid `messages`: {error}"))?,
         })
     }
 
@@ -70,7 +71,7 @@ impl Trial {
         }
     }
 
-    pub(super) fn run(&self, shared: &Shared) -> Result<Difference, String> {
+    pub(super) fn run(&self, shared: &Shared) -> Result<Difference, Diagnostic> {
         let active = shared.active.lock();
         let candidate =
             Candidate { name: self.name.clone(), request: ScriptRequest::Text(self.text.clone(), From::Applied) };
@@ -142,8 +143,8 @@ fn has_same_effects((one, other): (&RuleCall, &RuleCall)) -> bool {
     one.verdict == other.verdict && one.changed == other.changed && one.outputs == other.outputs
 }
 
-/// Returns the verdict and the targets of a call, as the rest of a sentence about messages.
+/// Returns the verdict and the targets of a call, as labels.
 fn names_of(call: &RuleCall) -> impl Iterator<Item = String> {
-    let verdict = call.verdict.split([' ', ':']).next().map(|verdict| format!("end as {verdict}"));
-    call.outputs.iter().map(|output| format!("go to {}", output.to)).chain(verdict)
+    let verdict = call.verdict.split([' ', ':']).next().map(|verdict| format!("Result {verdict:?}"));
+    call.outputs.iter().map(|output| format!("Output to {}", output.to)).chain(verdict)
 }

@@ -97,7 +97,8 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
     let fits = name.len() > EXTENSION.len() + 1 && name.len() <= NAME_BYTES_MAX;
     if !fits || name.starts_with('.') || !name.chars().all(is_valid) {
         return Err(format!(
-            "{:?} cannot be the name of a script: at most {NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -, and no dot at first",
+            "invalid script name {:?}: must be 1 to {NAME_BYTES_MAX} letters, digits, dots, underscores or hyphens, \
+             and must not start with a dot",
             &text[..text.floor_char_boundary(80)]
         ));
     }
@@ -106,15 +107,15 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
 
 fn text(name: &str, file: &Path) -> Result<String, String> {
     self::name(name)?;
-    let cannot = |error: io::Error| format!("{}: {error}", file.display());
+    let cannot = |error: io::Error| format!("failed to read {}: {error}", file.display());
     let bytes = file.metadata().map_err(cannot)?.len();
     if bytes > SCRIPT_BYTES_MAX as u64 {
-        return Err(format!("{}: {bytes} bytes, and a script has {SCRIPT_BYTES_MAX} at most", file.display()));
+        return Err(format!("{}: script must be at most {SCRIPT_BYTES_MAX} bytes, got {bytes}", file.display()));
     }
     let read = std::fs::read(file).map_err(cannot)?;
     String::from_utf8(read).map_err(|error| {
         let at = error.utf8_error().valid_up_to();
-        format!("{}: no text in UTF-8: the byte {at} is none", file.display())
+        format!("{}: invalid UTF-8 at byte {at}", file.display())
     })
 }
 

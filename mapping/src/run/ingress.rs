@@ -91,7 +91,7 @@ impl Ingress for IngressHook {
         let sentence = |instance: &Arc<RuleInstance>| {
             let (passes, what) = self.try_last(instance, topic);
             let rule = instance.rule();
-            (passes, format!("the rule {} ({}, line {}) {what}", instance.id, rule.file(), rule.line()))
+            (passes, format!("rule {:?} ({}:{}) {what}", instance.id, rule.file(), rule.line()))
         };
         self.instances(topic).iter().map(sentence).collect()
     }
@@ -163,10 +163,10 @@ impl IngressHook {
         let rule = instance.rule();
         let now_ms = self.clock.now_ms();
         let Some(message) = instance.history.lock().last_of(topic) else {
-            return (true, "has seen no such message lately".to_owned());
+            return (true, "has not received a message on this topic recently".to_owned());
         };
         if instance.breaker.is_on_for(&message.content().origin, now_ms) {
-            return (false, "rests for the last publisher, because it keeps running into its limits".to_owned());
+            return (false, "is suspended for the last publisher after repeatedly exceeding its limits".to_owned());
         }
         let how = CallOptions {
             now_unix_ms: self.clock.unix_ms(),
@@ -178,12 +178,12 @@ impl IngressHook {
         match (called.result, &*called.message.content().topic) {
             (Err(failure), _) => (
                 on_error(&rule, was_cut_short(failure.reason)) == OnError::Pass,
-                format!("fails on the last such message: {failure}"),
+                format!("fails on the most recent message: {failure}"),
             ),
-            (Ok(Verdict::Ok), same) if same == topic => (true, "would pass the last such message".to_owned()),
-            (Ok(Verdict::Ok), other) => (false, format!("would rename the last such message to {other}")),
-            (Ok(Verdict::Refuse(_, why)), _) => (false, format!("would refuse the last such message: {why}")),
-            (Ok(_), _) => (false, "would drop the last such message".to_owned()),
+            (Ok(Verdict::Ok), same) if same == topic => (true, "would accept the most recent message".to_owned()),
+            (Ok(Verdict::Ok), other) => (false, format!("would redirect the most recent message to {other:?}")),
+            (Ok(Verdict::Refuse(_, why)), _) => (false, format!("would reject the most recent message: {why}")),
+            (Ok(_), _) => (false, "would drop the most recent message".to_owned()),
         }
     }
 
@@ -223,7 +223,7 @@ impl IngressHook {
         stats.said(&verdict);
         if let Verdict::Refuse(code, why) = verdict {
             let topic = &*passing.message.content().topic;
-            tracing::debug!(rule = &*instance.id, topic, why, "a rule refuses a publish");
+            tracing::debug!(rule = &*instance.id, topic, reason = why, "publish rejected by rule");
             instance.state.lock().revert(&called.changes);
             return Step::Refused(code);
         }

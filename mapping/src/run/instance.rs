@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use parking_lot::{Mutex, RwLock};
@@ -11,11 +14,13 @@ use tokio::sync::Notify;
 
 use super::{
     circuit_breaker::CircuitBreaker,
+    failure_streak::FailureStreak,
     history::History,
     stats::Counted,
     trace::{Traced, Tracers},
 };
 use crate::{
+    commands::FailingRule,
     executor::{CallOptions, CallResult},
     failure::FailureReason,
     message::Msg,
@@ -39,6 +44,7 @@ pub(crate) struct RuleInstance {
     pub(crate) breaker: CircuitBreaker,
     pub(crate) history: Mutex<History>,
     pub(crate) last_failure: Mutex<Option<String>>,
+    failure_streak: FailureStreak,
     /// Time of the last log entry about a failure, in milliseconds of the node's clock.
     pub(crate) told_ms: AtomicU64,
     /// Time of the last tick of the rule's timer, or of the rule's start, in milliseconds since 1970.
@@ -68,6 +74,7 @@ impl RuleInstance {
             breaker: CircuitBreaker::default(),
             history: Mutex::default(),
             last_failure: Mutex::default(),
+            failure_streak: FailureStreak::default(),
             told_ms: AtomicU64::new(0),
             ticked_unix_ms: node.backend().clock().unix_ms().into(),
             changed: Notify::new(),
@@ -78,7 +85,7 @@ impl RuleInstance {
     /// Takes over the state from the node that has run the rule so far. Returns false if nothing has changed.
     pub(crate) fn refresh(&self, node: &Node) -> bool {
         let changes = self.table.foreign_changes();
-        let has_changed = self.read_at.swap(changes, std::sync::atomic::Ordering::Relaxed) != changes;
+        let has_changed = self.read_at.swap(changes, Ordering::Relaxed) != changes;
         if has_changed {
             let state = read_state(&self.table, &self.rule());
             *self.earlier_ms.lock() = offset_ms(node, &state);
@@ -89,7 +96,7 @@ impl RuleInstance {
 
     /// Returns true if another node has changed the state since this one has read it.
     pub(crate) fn is_outdated(&self) -> bool {
-        self.read_at.load(std::sync::atomic::Ordering::Relaxed) != self.table.foreign_changes()
+        self.read_at.load(Ordering::Relaxed) != self.table.foreign_changes()
     }
 
     /// Returns the latest state: from the table if another node has run the rule, and otherwise from memory, where a
@@ -120,7 +127,14 @@ impl RuleInstance {
     pub(crate) fn becomes(&self, rule: &Arc<Rule>) {
         *self.rule.write() = Arc::clone(rule);
         self.breaker.forgive();
+        self.failure_streak.reset();
         self.changed.notify_one();
+    }
+
+    /// Returns the rule's latest error if all of its recent calls failed.
+    pub(crate) fn failing(&self, now_ms: u64) -> Option<FailingRule> {
+        let failed = self.failure_streak.length_if_failing(now_ms)?;
+        Some(FailingRule { rule: self.id.to_string(), failed, error: self.last_failure.lock().clone()? })
     }
 
     /// Calls the rule, and updates history, counters, log, circuit breaker and traces.
@@ -148,12 +162,20 @@ impl RuleInstance {
         let took = called.took;
         self.stats.called(called.operations, took);
         let is_strike = match &called.result {
-            Ok(_) => false,
+            Ok(_) => {
+                self.failure_streak.reset();
+                false
+            }
             Err(failure) => {
                 self.stats.failed(failure.reason);
                 let text = format!("{}:{failure}", rule.file());
                 self.tell(&text, now_ms);
                 *self.last_failure.lock() = Some(text);
+                // A batch that is still running the old version must not count against the new one.
+                let current = self.rule.read();
+                if std::ptr::eq(rule, &**current) {
+                    self.failure_streak.record(now_ms);
+                }
                 failure.reason.is_limit() || failure.reason == FailureReason::Panic
             }
         };
@@ -161,7 +183,7 @@ impl RuleInstance {
             tracing::warn!(
                 rule = &*self.id,
                 client = origin.client.as_deref(),
-                "the rule keeps running into its limits, and rests"
+                "rule suspended after repeatedly exceeding its limits"
             );
         }
         if is_traced {
@@ -200,7 +222,7 @@ impl RuleInstance {
         state.clear();
         for key in &keys {
             if let Err(error) = self.table.set(key, None) {
-                tracing::error!(rule = &*self.id, key, %error, "an entry of the rule's state stays on the disk");
+                tracing::error!(rule = &*self.id, key, %error, "failed to delete rule state entry");
             }
         }
         keys.len()
@@ -217,7 +239,7 @@ impl RuleInstance {
             && self.told_ms.compare_exchange(told_ms, now_ms.max(1), Relaxed, Relaxed).is_ok()
         {
             let failures = self.stats.failures();
-            tracing::warn!(rule = &*self.id, failures, "a rule fails: {why}");
+            tracing::warn!(rule = &*self.id, error = why, failures, "rule call failed");
         }
     }
 }
@@ -226,7 +248,7 @@ fn read_state(table: &Table, rule: &Rule) -> RuleState {
     let mut state = RuleState::new(rule.limits().state_keys, rule.limits().state_bytes);
     let left_out = table.entries("").iter().filter(|(key, value)| !state.restore(key, value)).count();
     if left_out > 0 {
-        tracing::warn!(rule = rule.id(), left_out, "entries of the rule's state are beyond its limits, and left out");
+        tracing::warn!(rule = rule.id(), count = left_out, "stored rule state exceeds limits; skipping excess entries");
     }
     state
 }

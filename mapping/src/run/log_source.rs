@@ -21,7 +21,8 @@ pub(crate) struct LogSource {
 impl LogSource {
     pub(crate) async fn run(&self, node: &Node, queue: &str) -> Infallible {
         if let Err(error) = node.log(&self.log) {
-            tracing::warn!("The group {:?} waits: {error}. Run `primer log create`", self.group);
+            let hint = format!("create the log with `primer log create {}`", self.log);
+            tracing::warn!(log = self.log, %error, hint, "source log is unavailable; waiting for it");
         }
         loop {
             self.feed(node, queue).await;

@@ -16,6 +16,7 @@ mod common_scripts;
 mod convert;
 mod diff;
 mod directory;
+mod failure_streak;
 mod history;
 mod ingress;
 mod instance;
@@ -38,6 +39,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::{Node, internal::frontend::CommandError};
+use primer_diagnostic::Diagnostic;
 use tokio::runtime::Handle;
 
 use self::{
@@ -114,9 +116,12 @@ impl Shared {
         let found = instances.iter().find(|instance| *instance.id == *id).cloned();
         found.ok_or_else(|| {
             let known: Vec<&str> = instances.iter().map(|instance| &*instance.id).take(20).collect();
-            let known =
-                if known.is_empty() { "there are none".to_owned() } else { format!("there are {}", known.join(", ")) };
-            CommandError::not_found(format!("there is no rule {id:?}: {known}"))
+            let hint = if known.is_empty() {
+                "no rules are loaded; add some with `primer rule apply FILE`".to_owned()
+            } else {
+                format!("available rules: {}", known.join(", "))
+            };
+            CommandError::not_found(format!("rule {id:?} not found")).with_hint(hint)
         })
     }
 }
@@ -172,9 +177,9 @@ impl Mapping {
     /// # Errors
     /// The script has an error, or conflicts with another script: the active rules are unchanged. Or the script is
     /// active, but could not be stored.
-    pub async fn apply(&self, name: &str, text: &str) -> Result<(), String> {
+    pub async fn apply(&self, name: &str, text: &str) -> Result<(), Diagnostic> {
         let request = ApplyScript { name: name.to_owned(), text: text.to_owned(), check: None };
-        commands::apply(Arc::clone(&self.shared), request).await.map(drop).map_err(|error| error.message)
+        commands::apply(Arc::clone(&self.shared), request).await.map(drop).map_err(Diagnostic::from)
     }
 
     /// Reads the directory now. Scripts with errors are tried again.
@@ -219,7 +224,7 @@ async fn watch(shared: Weak<Shared>) {
             shared.active.lock().revive(&shared);
         });
         if looked.await.is_err() {
-            tracing::error!("looking at the directory of the rules has panicked");
+            tracing::error!("panic while scanning rules directory");
         }
     }
 }

@@ -110,7 +110,7 @@ async fn step(
     let batch: Vec<Delivery> = backlog.drain(..backlog.len().min(*calls_max)).collect();
     let worked = primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
     let Ok(Worked { rule, done, left, took }) = worked else {
-        tracing::error!(rule = &*instance.id, "a batch ended in a panic: its messages come again");
+        tracing::error!("panic while processing batch; messages will be redelivered");
         return Some(AGAIN);
     };
     backlog.splice(..0, left);
@@ -147,7 +147,7 @@ async fn step(
     }
     for StateChange { key, after, .. } in &changes {
         if let Err(error) = transaction.set(&instance.table, key, after.clone()) {
-            tracing::error!(rule = &*instance.id, key, %error, "an entry of the rule's state is not kept");
+            tracing::error!(key, %error, "failed to save rule state entry");
         }
     }
     match transaction.commit_lazily().await {
@@ -160,9 +160,7 @@ async fn step(
             Stats::add(&instance.stats.commits_failed, 1);
             instance.state.lock().revert(&changes);
             tracing::warn!(
-                rule = &*instance.id,
-                messages = failed.deliveries.len(),
-                "{failed}: its messages come again"
+                count = failed.deliveries.len(), error = %failed, "failed to commit rule results; retrying messages"
             );
             let mut again = failed.deliveries;
             again.append(backlog);
@@ -241,7 +239,7 @@ fn end_call(
     if let Verdict::Retry(delay) = verdict {
         if rule.has_each_once() {
             Stats::add(&stats.dead, 1);
-            transaction.dead_letter(delivery, "retry() in a rule that has each message at most once")?;
+            transaction.dead_letter(delivery, "`retry` is not allowed in an at_most_once rule")?;
             return Ok(CallEnd::Done);
         }
         stats.said(verdict);
@@ -298,7 +296,7 @@ fn refused(
     let failure = format!("{}: {error}", rule.file());
     let is_news = instance.last_failure.lock().replace(failure.clone()).as_ref() != Some(&failure);
     if is_news && matches!(error, PublishError::Refused { why: Refused::NoSuchLog, .. }) {
-        tracing::warn!(rule = &*instance.id, "the rule waits: {failure}");
+        tracing::warn!(%error, "destination log not found; pausing rule until it exists");
     }
     if matches!(error, PublishError::Refused { why, .. } if *why != Refused::RecordTooLarge) {
         return Some(delivery);

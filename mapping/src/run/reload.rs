@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use primer_diagnostic::Diagnostic;
+
 use super::{
     Shared,
     active::{Candidate, ScriptRequest},
@@ -66,7 +68,7 @@ pub(crate) async fn beside(shared: &Arc<Shared>) -> Reloaded {
         reloaded
     });
     reloaded.await.unwrap_or_else(|_| Reloaded {
-        failed: vec![(String::new(), "reading the directory has panicked".to_owned())],
+        failed: vec![(String::new(), "panic while reading rules directory".to_owned())],
         ..Reloaded::default()
     })
 }
@@ -108,11 +110,19 @@ pub(crate) fn tables(shared: &Shared) {
         let mut errors = shared.table_errors.lock();
         errors.remove(&file);
         match reload.result {
-            Ok(Some(rows)) => tracing::info!(table = reload.table, rows, "a table for rules is read"),
-            Ok(None) => tracing::info!(table = reload.table, "a table for rules is gone"),
+            Ok(Some(rows)) => tracing::info!(table = reload.table, rows, "loaded lookup table"),
+            Ok(None) => tracing::info!(table = reload.table, "removed lookup table"),
             Err(error) => {
-                tracing::error!("{file}: {error}; rules go on with the table as it was, if there was one");
-                errors.insert(file, error.to_string());
+                let Diagnostic { message, hint } = error.into();
+                tracing::error!(
+                    path = %file,
+                    error = message,
+                    hint,
+                    "failed to load lookup table; keeping previous version, if any"
+                );
+                // Stored in the same form as the errors of scripts.
+                let hint = hint.map(|hint| format!("\nhint: {hint}")).unwrap_or_default();
+                errors.insert(file, format!("{message}{hint}"));
             }
         }
     }
@@ -122,12 +132,13 @@ pub(crate) fn tables(shared: &Shared) {
 pub(crate) fn tell(reloaded: &Reloaded) {
     let Reloaded { loaded, removed, failed } = reloaded;
     if !loaded.is_empty() {
-        tracing::info!("Rules are loaded: {}", loaded.join(", "));
+        tracing::info!(scripts = loaded.join(", "), "loaded rule scripts");
     }
     if !removed.is_empty() {
-        tracing::info!("Rules are gone: {}", removed.join(", "));
+        tracing::info!(scripts = removed.join(", "), "removed rule scripts");
     }
     for (name, why) in failed {
-        tracing::error!("{name} is not loaded, and what was there before it goes on:\n{why}");
+        let Diagnostic { message, hint } = crate::load_error::summarize(why);
+        tracing::error!(path = name, error = message, hint, "failed to load rules; keeping previous version, if any");
     }
 }

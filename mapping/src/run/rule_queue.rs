@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use primer::{ConsumeOptions, Consumer, Definition, Full, GroupOptions, KeyOf, Mode, Node, Queue, error::QueueError};
 use primer_core::queue::{Overflow, name::GROUP_OF_RULE};
+use primer_diagnostic::Diagnostic;
 
 use super::{OWN_QUEUES, log_source::LogSource, queued::BATCH_MAX, view};
 use crate::{
@@ -74,19 +75,19 @@ impl RuleQueue {
     /// Checks that the rule can use the queue and the group.
     ///
     /// # Errors
-    /// The definition is invalid, or the group exists with another mode. The message suggests a solution.
-    pub(crate) fn check(&self, node: &Node) -> Result<(), String> {
+    /// The definition is invalid, or the group exists with another mode. The hint suggests a solution.
+    pub(crate) fn check(&self, node: &Node) -> Result<(), Diagnostic> {
         if let Some(definition) = &self.definition {
             definition.check().map_err(|error| error.to_string())?;
         }
         let Some(queue) = node.find_queue(&self.queue) else { return Ok(()) };
         let groups = queue.info().groups;
         match groups.iter().find(|group| group.name == self.group) {
-            Some(group) if group.options.mode != self.mode => Err(format!(
-                "the rule's group {:?} of the queue {:?} has another mode, which a group keeps for its life: give the \
-                 rule another identifier, or take the rule away first",
+            Some(group) if group.options.mode != self.mode => Err(Diagnostic::new(format!(
+                "cannot change the mode of existing group {:?} on queue {:?}",
                 self.group, self.queue
-            )),
+            ))
+            .with_hint("use a different rule ID, or remove the rule first")),
             _ => Ok(()),
         }
     }
@@ -173,14 +174,14 @@ fn unbind(node: &Node, queue: &Queue) {
     if !definition.bind.is_empty() {
         let unbound = Definition { bind: Vec::new(), ..Definition::clone(&definition) };
         if let Err(error) = queue.redefine(unbound) {
-            tracing::error!(queue = queue.name(), %error, "the queue of a rule that is gone still gets messages");
+            tracing::error!(queue = queue.name(), %error, "failed to unbind queue of removed rule; queue stays bound");
             return;
         }
     }
     if queue.is_surely_empty()
         && let Err(error) = node.delete_queue(queue.name())
     {
-        tracing::debug!(queue = queue.name(), %error, "the queue of a rule that is gone is gone already");
+        tracing::debug!(queue = queue.name(), %error, "failed to delete queue of removed rule");
     }
 }
 

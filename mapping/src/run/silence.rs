@@ -113,7 +113,7 @@ async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u6
     let Ok(Looked { calls, noted, has_more, ticked_unix_ms }) =
         primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms)).await
     else {
-        tracing::error!(rule = &*instance.id, "a look for silent topics ended in a panic");
+        tracing::error!("panic during silence or timer check; retrying later");
         return RETRY;
     };
     let mut transaction = shared.node.transaction();
@@ -148,7 +148,7 @@ async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u6
     changes.extend(noted);
     for StateChange { key, after, .. } in &changes {
         if let Err(error) = transaction.set(&instance.table, key, after.clone()) {
-            tracing::error!(rule = &*instance.id, key, %error, "an entry of the rule's state is not kept");
+            tracing::error!(key, %error, "failed to save rule state entry");
         }
     }
     if !transaction.is_empty()
@@ -156,7 +156,7 @@ async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u6
     {
         Stats::add(&instance.stats.commits_failed, 1);
         instance.state.lock().revert(&changes);
-        tracing::warn!(rule = &*instance.id, "{error}: silent topics are told again");
+        tracing::warn!(%error, "failed to commit results of silence or timer check; retrying");
         return AGAIN;
     }
     Stats::add(&instance.stats.outputs, outputs as u64);

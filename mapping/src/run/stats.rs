@@ -24,7 +24,7 @@ macro_rules! counters {
             failures: [AtomicU64; FailureReason::ALL.len()],
         }
 
-        /// Counters of a rule since the start of the nodes.
+        /// Rule counters since the nodes started.
         #[derive(Debug, Default, Serialize, Deserialize)]
         #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
         pub struct RuleStats {
@@ -58,20 +58,20 @@ macro_rules! counters {
 }
 
 counters! {
-    calls, "Calls, failed ones included.";
-    ok, "Calls that ended in `ok`.";
-    dropped, "Calls that ended in `drop`.";
-    retried, "Messages that are to come again, by the script's word or after a failure.";
-    dead, "Messages that went to the dead letters.";
-    refused, "Publishes that were refused.";
-    passed, "Messages that went on, or were done with, although the call failed.";
-    outputs, "Messages that were made and taken.";
-    outputs_refused, "Messages whose outputs a queue did not take.";
-    commits_failed, "Commits that the disk did not take: their messages come again.";
-    rested, "Messages that came while the rule rested.";
-    operations, "Operations of all calls.";
-    micros, "Microseconds of all calls.";
-    micros_max, "Microseconds of the longest call.";
+    calls, "Total calls, including failed calls.";
+    ok, "Calls that returned `ok`.";
+    dropped, "Calls that returned `drop`.";
+    retried, "Messages scheduled for retry, by the script or after a failure.";
+    dead, "Messages moved to the dead-letter queue.";
+    refused, "Publishes rejected.";
+    passed, "Messages passed through or acknowledged despite a failed call.";
+    outputs, "Output messages produced and accepted.";
+    outputs_refused, "Messages whose outputs were rejected by a queue.";
+    commits_failed, "Commits that failed. Their messages are processed again.";
+    rested, "Messages received while the rule was suspended.";
+    operations, "Total script operations.";
+    micros, "Total call duration in microseconds.";
+    micros_max, "Longest call duration in microseconds.";
 }
 
 impl Stats {

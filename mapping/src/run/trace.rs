@@ -11,6 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_core::topic;
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -92,7 +93,7 @@ impl Tracers {
     }
 
     /// Records calls until the trace is full or the time is over. Returns the recorded calls.
-    pub(crate) async fn watch(&self, wanted: Wanted, patience: Duration) -> Result<Vec<RuleCall>, String> {
+    pub(crate) async fn watch(&self, wanted: Wanted, patience: Duration) -> Result<Vec<RuleCall>, Diagnostic> {
         struct Leaves<'t>(&'t Tracers, Arc<Tracer>);
         impl Drop for Leaves<'_> {
             fn drop(&mut self) {
@@ -104,7 +105,8 @@ impl Tracers {
         let leaves = {
             let mut all = self.all.lock();
             if all.len() >= TRACERS_MAX {
-                return Err(format!("{TRACERS_MAX} traces run already: wait until one is over"));
+                return Err(Diagnostic::new(format!("concurrent trace limit reached ({TRACERS_MAX})"))
+                    .with_hint("wait for another trace to finish"));
             }
             all.push(Arc::clone(&tracer));
             self.count.fetch_add(1, Ordering::Relaxed);

@@ -74,16 +74,16 @@ pub struct StateChange {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StateFull {
     /// Too many keys.
-    #[error("the rule's state has {0} keys, which is the limit")]
+    #[error("state limit reached ({0} keys)")]
     Keys(usize),
     /// Too many bytes.
-    #[error("the rule's state would have more than {0} bytes, which is the limit")]
+    #[error("state limit reached ({0} bytes)")]
     Bytes(usize),
     /// The publisher's user has its share of the keys or of the bytes.
-    #[error("the messages of this user take four fifths of the room that others leave in the rule's state")]
+    #[error("per-user state limit reached (80% of the space not used by other users)")]
     Share,
     /// The value is larger than a table of the store allows.
-    #[error("a value of the rule's state has at most {TABLE_VALUE_BYTES_MAX} bytes, and this one {0}")]
+    #[error("state value must be at most {TABLE_VALUE_BYTES_MAX} bytes, got {0}")]
     Value(usize),
 }
 

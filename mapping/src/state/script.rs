@@ -27,7 +27,8 @@ const SEEN_MAX: usize = 1024;
 /// Functions with separate data under a key.
 const KEEPERS: [&str; 9] = ["average", "sum", "min", "max", "count", "rate", "rate_of", "once", "seen"];
 
-/// Functions whose data can end, and `id` for the identifiers of `seen`. Such data is an array that begins with its end.
+/// Functions whose data can end, and `id` for the identifiers of `seen`. Such data is an array that begins with its
+/// end.
 const TIMED: [&str; 9] = ["average", "sum", "min", "max", "count", "rate", "once", "seen", "id"];
 
 /// Value of `state` in a script. Holds no data, because the state belongs to the call.
@@ -41,7 +42,7 @@ pub(super) enum StateError {
     Full(#[from] StateFull),
     #[error(transparent)]
     Value(#[from] ValueError),
-    #[error("the key \"{0}\" is not allowed: 1 to {KEY_BYTES_MAX} bytes that do not begin with ~")]
+    #[error("invalid key {0:?}: must be 1 to {KEY_BYTES_MAX} bytes long and must not start with '~'")]
     Key(String),
     #[error("{0}")]
     Other(String),
@@ -107,7 +108,7 @@ pub(crate) fn shown(key: &str, kept: &[u8]) -> serde_json::Value {
 }
 
 pub(super) fn broken() -> StateError {
-    StateError::Other("what is kept there cannot be read".to_owned())
+    StateError::Other("stored value is corrupt".to_owned())
 }
 
 fn set(state: &mut RuleState, now: u64, key: &str, value: &Dynamic) -> Result<(), StateError> {
@@ -119,15 +120,15 @@ fn get(state: &RuleState, key: &str) -> Result<Option<(u64, Dynamic)>, StateErro
 }
 
 pub(super) fn number(value: &Dynamic) -> Result<FLOAT, StateError> {
-    as_float(value).filter(|number| number.is_finite()).ok_or_else(|| {
-        StateError::Other(format!("the value is {value} ({}); a finite number is needed", value.type_name()))
-    })
+    as_float(value)
+        .filter(|number| number.is_finite())
+        .ok_or_else(|| StateError::Other(format!("expected a finite number, got {}", duration::shown(value))))
 }
 
 pub(super) fn length_ms(text: &str) -> Result<u64, StateError> {
     match primer_core::quantity::duration_ms(text) {
         Some(ms) if ms > 0 => Ok(ms),
-        Some(_) => Err(StateError::Other("a length of time of 0 holds nothing".to_owned())),
+        Some(_) => Err(StateError::Other("duration must be greater than zero".to_owned())),
         None => Err(StateError::Other(duration::expected(text))),
     }
 }
@@ -139,8 +140,7 @@ fn span(window: &Dynamic) -> Result<Span, StateError> {
     match values::as_int(window).and_then(|values| usize::try_from(values).ok()) {
         Some(values @ 1..=VALUES_MAX) => Ok(Span::Values(values)),
         _ => Err(StateError::Other(format!(
-            "the window is {window}; a number of values from 1 to {VALUES_MAX} or a length of time like \"5m\" is \
-             needed"
+            "window must be a count between 1 and {VALUES_MAX} or a duration such as \"5m\", got {window}"
         ))),
     }
 }
@@ -242,25 +242,25 @@ pub(super) fn int(value: u64) -> INT {
     reason = "the macro registers what is public, and takes what it checked"
 )]
 mod state_functions {
-    /// Returns the value under the key, or `()` if there is none.
+    /// Returns the value for a key, or `()` if it is not set.
     #[rhai_fn(return_raw, pure)]
     pub fn get(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<Dynamic> {
         get_or(ctx, _state, key, Dynamic::UNIT)
     }
 
-    /// Returns the value under the key, or `default` if there is none.
+    /// Returns the value for a key, or `default` if it is not set.
     #[rhai_fn(name = "get", return_raw, pure)]
     pub fn get_or(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, default: Dynamic) -> Outcome<Dynamic> {
         within(&ctx, key, |state, _| Ok(super::get(state, key)?.map_or(default, |(_, value)| value)))
     }
 
-    /// Stores a value under the key.
+    /// Sets the value for a key.
     #[rhai_fn(return_raw, pure)]
     pub fn set(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, value: Dynamic) -> Outcome<()> {
         within(&ctx, key, |state, now| super::set(state, now, key, &value))
     }
 
-    /// Removes the value under the key, and the key's windows, times and identifiers. Returns `true` if there were any.
+    /// Removes a key's value, sliding windows, timestamps and seen IDs. Returns `true` if anything was removed.
     #[rhai_fn(return_raw, pure)]
     pub fn remove(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<bool> {
         within(&ctx, key, |state, _| {
@@ -277,7 +277,7 @@ mod state_functions {
         })
     }
 
-    /// Returns `true` if there is a value under the key.
+    /// Returns `true` if the key has a value.
     #[rhai_fn(return_raw, pure)]
     pub fn has(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<bool> {
         within(&ctx, key, |state, _| Ok(state.get(key).is_some()))
@@ -292,22 +292,23 @@ mod state_functions {
         })
     }
 
-    /// Adds 1 to the counter under the key, which starts at 0, and returns the new value.
+    /// Increments a counter and returns the new value. Counters start at 0.
     #[rhai_fn(return_raw, pure)]
     pub fn incr(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<INT> {
         incr_by(ctx, _state, key, 1)
     }
 
-    /// Adds `by` to the counter under the key, which starts at 0, and returns the new value.
+    /// Adds `by` to a counter and returns the new value.
     #[rhai_fn(name = "incr", return_raw, pure)]
     pub fn incr_by(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, by: INT) -> Outcome<INT> {
         within(&ctx, key, |state, now| {
             let value = super::get(state, key)?.map_or(Dynamic::from_int(0), |(_, value)| value);
-            let counter = values::as_int(&value)
-                .ok_or_else(|| StateError::Other(format!("{} is there, no integer", value.type_name())))?;
+            let counter = values::as_int(&value).ok_or_else(|| {
+                StateError::Other(format!("stored value must be an integer, got {}", value.type_name()))
+            })?;
             let counter = counter
                 .checked_add(by)
-                .ok_or_else(|| StateError::Other(format!("{counter} + {by} is beyond 64 bits")))?;
+                .ok_or_else(|| StateError::Other(format!("integer overflow: {counter} + {by}")))?;
             super::set(state, now, key, &counter.into())?;
             Ok(counter)
         })
@@ -387,8 +388,8 @@ mod state_functions {
         Ok(take(&ctx, key, &Dynamic::ONE, &window.into())?.sum() / seconds)
     }
 
-    /// Returns the change of a number per second since the previous number. Returns `()` for the first number, and for
-    /// a second number at the same time.
+    /// Returns the rate of change per second since the previous value. Returns `()` for the first value, or if no time
+    /// has passed.
     #[rhai_fn(return_raw, pure)]
     pub fn rate_of(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, value: Dynamic) -> Outcome<Dynamic> {
         within(&ctx, key, |state, now| {
@@ -409,8 +410,8 @@ mod state_functions {
         })
     }
 
-    /// Returns the value last stored under the key by `set`, `incr`, `changed` or `changed_by`. Without such a value,
-    /// returns the last number of `rate_of`, or `()` if there is none.
+    /// Returns the value last stored by `set`, `incr`, `changed` or `changed_by`. Falls back to the last value passed
+    /// to `rate_of`, then to `()`.
     #[rhai_fn(return_raw, pure)]
     pub fn last(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<Dynamic> {
         within(&ctx, key, |state, _| {
@@ -420,7 +421,7 @@ mod state_functions {
         })
     }
 
-    /// Returns `true` and stores the value if it differs from the value under the key, or if there is none yet.
+    /// Stores the value and returns `true` if it differs from the stored value or the key is not set.
     #[rhai_fn(return_raw, pure)]
     pub fn changed(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, value: Dynamic) -> Outcome<bool> {
         within(&ctx, key, |state, now| {
@@ -435,8 +436,8 @@ mod state_functions {
         })
     }
 
-    /// Returns `true` and stores the number if it differs by `threshold` or more from the number under the key, or if
-    /// there is none yet.
+    /// Stores the number and returns `true` if it differs from the stored number by at least `threshold` or the key is
+    /// not set.
     #[rhai_fn(return_raw, pure)]
     pub fn changed_by(
         ctx: NativeCallContext,
@@ -457,7 +458,7 @@ mod state_functions {
         })
     }
 
-    /// Returns the milliseconds since the value under the key was set, or `()` if there is none.
+    /// Returns the number of milliseconds since the key was last set, or `()` if it is not set.
     #[rhai_fn(return_raw, pure)]
     pub fn since(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<Dynamic> {
         within(&ctx, key, |state, now| {
@@ -466,7 +467,7 @@ mod state_functions {
         })
     }
 
-    /// Returns `true` at most once within the duration `length`.
+    /// Returns `true` at most once per duration `length`. Use it for rate limiting.
     #[rhai_fn(return_raw, pure)]
     pub fn once(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, length: &str) -> Outcome<bool> {
         within(&ctx, key, |state, now| {
@@ -480,8 +481,8 @@ mod state_functions {
         })
     }
 
-    /// Returns `true` if the identifier was already recorded within the duration `length`, and records it otherwise. At
-    /// most 1024 identifiers are kept under a key; beyond that, the oldest are removed early.
+    /// Returns `true` if `id` was seen within the duration `length`, and otherwise records it. Keeps up to 1024 IDs per
+    /// key and evicts the oldest first.
     #[rhai_fn(return_raw, pure)]
     pub fn seen(
         ctx: NativeCallContext,

@@ -105,7 +105,8 @@ fn read(state: &mut RuleState, message: &Msg) -> Result<Array, StateError> {
         _ => return Ok(Array::new()),
     };
     if content.payload.len() > PAYLOAD_BYTES_MAX || content.topic.len() > NAME_BYTES_MAX {
-        let why = format!("a payload has {PAYLOAD_BYTES_MAX} bytes at most, and a topic {NAME_BYTES_MAX}");
+        let why =
+            format!("message too large (maximum {PAYLOAD_BYTES_MAX} bytes of payload, {NAME_BYTES_MAX} of topic)");
         return Err(StateError::Other(why));
     }
     let payload = Payload::decode(&content.payload[..]).map_err(|error| malformed(&error))?;
@@ -125,7 +126,7 @@ fn read(state: &mut RuleState, message: &Msg) -> Result<Array, StateError> {
 }
 
 fn malformed(error: &prost::DecodeError) -> StateError {
-    StateError::Other(format!("the payload is no Sparkplug B: {error}"))
+    StateError::Other(format!("invalid Sparkplug B payload: {error}"))
 }
 
 impl Reader<'_> {
@@ -140,7 +141,7 @@ impl Reader<'_> {
     /// Reads encoded metrics. `folder` is the name of their template with a slash, or empty.
     fn read_all(&mut self, encoded: &[Vec<u8>], folder: &str, depth: usize) -> Result<(), StateError> {
         if depth > DEPTH_MAX || self.metrics.len() + encoded.len() > METRICS_MAX {
-            let why = format!("a message has at most {METRICS_MAX} metrics, in {DEPTH_MAX} levels of templates");
+            let why = format!("message must have at most {METRICS_MAX} metrics and {DEPTH_MAX} levels of templates");
             return Err(StateError::Other(why));
         }
         for bytes in encoded {
@@ -163,7 +164,7 @@ impl Reader<'_> {
     /// Keeps the name and the type of a metric in a birth, and adds them to a later metric.
     fn resolve(&mut self, metric: &mut Metric) -> Result<(), StateError> {
         if metric.name.len() > NAME_BYTES_MAX {
-            return Err(StateError::Other(format!("the name of a metric has {NAME_BYTES_MAX} bytes at most")));
+            return Err(StateError::Other(format!("metric name must be at most {NAME_BYTES_MAX} bytes")));
         }
         let by_name = format!("{}={}", self.prefix, metric.name);
         let key = metric.alias.map_or(by_name, |alias| format!("{}#{alias}", self.prefix));
@@ -220,10 +221,10 @@ pub(crate) fn module() -> Module {
     reason = "the macro registers what is public, and takes what it checked"
 )]
 mod sparkplug_functions {
-    /// Returns the metrics of a birth or of a data message, 4,000 at most, and none for other topics. Each is a map of
-    /// `name`, `path` (`GROUP/NODE/DEVICE/NAME`, fit for a topic), `value` and `time`, and `is_historical` if that is
-    /// `true`. Members of a template are named `TEMPLATE/MEMBER`; arrays are blobs, and data sets are `()`. Aliases are
-    /// resolved by the last birth, so the rule has to get the births too. Until then, `name` and `path` are `()`.
+    /// Decodes the metrics of a birth or data message (up to 4,000). Returns an empty array for other topics. Each
+    /// metric is a map with `name`, `path` (`GROUP/NODE/DEVICE/NAME`, safe to use in a topic), `value` and `time`, plus
+    /// `is_historical` if set. Template members are named `TEMPLATE/MEMBER`, arrays are blobs, and data sets are `()`.
+    /// The rule must also receive birth messages to resolve aliases; until it does, `name` and `path` are `()`.
     #[rhai_fn(return_raw, pure)]
     pub fn sparkplug(ctx: NativeCallContext, _state: &mut StateHandle, msg: Msg) -> Outcome<Array> {
         meter::look_soon();

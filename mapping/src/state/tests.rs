@@ -293,20 +293,20 @@ fn time_is_that_of_the_call() {
 fn what_is_not_allowed_is_an_error_that_says_what_is() {
     let bench = Bench::with_state(RuleState::new(2, 200));
     for (script, part) in [
-        (r#"state.set("", 1)"#, "state.set: the key \"\" is not allowed"),
-        (r#"state.get("~x")"#, "state.get: the key \"~x\" is not allowed"),
-        (r#"state.set("a", |x| x)"#, "state.set(\"a\"): a value of type"),
+        (r#"state.set("", 1)"#, "state.set: invalid key \"\""),
+        (r#"state.get("~x")"#, "state.get: invalid key \"~x\""),
+        (r#"state.set("a", |x| x)"#, "state.set(\"a\"): cannot serialize a value of type"),
         (
             r#"state.set("a", 1); state.set("b", 1); state.set("c", 1)"#,
-            "state.set(\"c\"): the rule's state has 2 keys, which is the limit",
+            "state.set(\"c\"): state limit reached (2 keys)",
         ),
-        (r#"state.set("a", repeat("x", 300))"#, "state.set(\"a\"): the rule's state would have more than 200 bytes"),
-        (r#"state.set("a", "x"); state.incr("a")"#, "state.incr(\"a\"): string is there, no integer"),
-        (r#"state.set("a", 9223372036854775807); state.incr("a")"#, "is beyond 64 bits"),
-        (r#"state.average("a", "x", 5)"#, "state.average(\"a\"): the value is x (string); a finite number is needed"),
-        (r#"state.average("a", 1, 513)"#, "the window is 513; a number of values from 1 to 512"),
-        (r#"state.average("a", 1, "0s")"#, "a length of time of 0 holds nothing"),
-        (r#"state.once("a", "soon")"#, "\"soon\" is no length of time"),
+        (r#"state.set("a", repeat("x", 300))"#, "state.set(\"a\"): state limit reached (200 bytes)"),
+        (r#"state.set("a", "x"); state.incr("a")"#, "state.incr(\"a\"): stored value must be an integer, got string"),
+        (r#"state.set("a", 9223372036854775807); state.incr("a")"#, "integer overflow"),
+        (r#"state.average("a", "x", 5)"#, "state.average(\"a\"): expected a finite number, got \"x\""),
+        (r#"state.average("a", 1, 513)"#, "between 1 and 512 or a duration such as \"5m\", got 513"),
+        (r#"state.average("a", 1, "0s")"#, "duration must be greater than zero"),
+        (r#"state.once("a", "soon")"#, "invalid duration \"soon\""),
     ] {
         bench.with_rule_state(RuleState::begin);
         let found = bench.json(script);

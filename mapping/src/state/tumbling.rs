@@ -71,7 +71,8 @@ pub(crate) fn module() -> Module {
     reason = "the macro registers what is public, and takes what it checked"
 )]
 mod tumbling_functions {
-    /// Adds a number to the key's window of this length (`"1m"`) in which the message was published.
+    /// Adds a number to the key's window that contains the message's publish time. `length` is a duration such as
+    /// `"1m"`.
     #[rhai_fn(return_raw, pure)]
     pub fn collect(
         ctx: NativeCallContext,
@@ -91,9 +92,9 @@ mod tumbling_functions {
         })
     }
 
-    /// Takes the windows that have ended by the time of the message or the tick out of the state, oldest first. Each is
-    /// a map of `key`, `time` (its beginning), `count`, `sum`, `average`, `min` and `max`. Returns at most 100 windows;
-    /// a tick then comes again for the rest.
+    /// Removes and returns the windows that ended by `msg.time`, oldest first. Each is a map with `key`, `time` (the
+    /// start of the window), `count`, `sum`, `average`, `min` and `max`. Returns up to 100 windows per call; the timer
+    /// fires again if there are more.
     #[rhai_fn(return_raw, pure)]
     pub fn closed(ctx: NativeCallContext, _state: &mut StateHandle) -> Outcome<Array> {
         with_call(&ctx, |call| {

@@ -55,12 +55,12 @@ fn what_cannot_be_an_output_is_named() {
         ("enqueue(\"$x\", 1);", "\"$x\""),
         ("enqueue(\"q\", 1, #{ prio: 1 });", "delay, ttl, priority"),
         ("enqueue(\"q\", 1, #{ delay: \"x\" });", "\"x\""),
-        ("publish(\"q\", 1, #{ qos: 3 });", "not 3"),
-        ("append(\"a//b\", msg);", "the log \"a//b\""),
-        ("append(\"l\", \"text\");", "takes a message"),
-        ("append(\"l\", msg.payload);", "takes a message"),
+        ("publish(\"q\", 1, #{ qos: 3 });", "got 3"),
+        ("append(\"a//b\", msg);", "invalid log name \"a//b\""),
+        ("append(\"l\", \"text\");", "requires a message"),
+        ("append(\"l\", msg.payload);", "requires a message"),
         ("publish(\"q\", |x| x);", "payload"),
-        ("refuse(\"no\")", "stage \"ingress\""),
+        ("refuse(\"no\")", "only available in ingress rules"),
     ] {
         let failure = failure(body);
         assert!(failure.message.contains(part), "{body}: {failure}");

@@ -27,7 +27,7 @@ fn numbers_calculate_as_on_paper() {
         assert_eq!(with_field(value, expression), expected, "{expression} of {value}");
     }
     assert!(with_field("0", "5 / v").contains("division by zero"));
-    assert!(with_field("2.5", "v & 1").contains("needs a whole number"));
+    assert!(with_field("2.5", "v & 1").contains("requires a 64-bit integer"));
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn a_number_in_a_text_compares_and_any_other_text_names_the_remedy() {
     assert_eq!(with_field("\"off\"", "[v == 0, to_number(v, -1)]"), "[false, -1]");
     assert_eq!(with_field("\"100.5\"", r#"[v > "80", v < "a", "0" + 5, "1." + 5]"#), r#"[true, true, "05", "1.5"]"#);
     assert!(with_field("\"21.5\"", "v + 273.15").contains("to_number"));
-    assert!(with_field("[93]", "v > 80").contains("needs numbers"));
+    assert!(with_field("[93]", "v > 80").contains("requires numbers"));
     for expression in ["v > 60", "v * 2", "round(v)"] {
         let failure = with_field("\"off\"", expression);
         assert!(failure.contains("to_number"), "{expression}: {failure}");
@@ -53,8 +53,8 @@ fn a_time_zone_has_its_daylight_saving() {
     ] {
         assert_eq!(with_field("0", expression), expected, "{expression}");
     }
-    assert!(with_field("0", r#"time_parts(v, "Europe/Bielefeld")"#).contains("is no time zone"));
-    assert!(with_field("0", r#"format_time(v, "Europe/Berlin")"#).contains("a zone follows the format"));
+    assert!(with_field("0", r#"time_parts(v, "Europe/Bielefeld")"#).contains("unknown time zone"));
+    assert!(with_field("0", r#"format_time(v, "Europe/Berlin")"#).contains("before the time zone"));
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn several_sources_are_topic_filters() {
     let rules = load(r#"rule("r", ["solar/+", "meter/power"], |msg| ok);"#);
     let is_match = |topic| rules.rules()[0].is_match(&message(topic, ""));
     assert_eq!(["solar/1", "meter/power", "meter/gas"].map(is_match), [true, true, false]);
-    for (sources, part) in [("[]", "is empty"), (r#"["a", "$queue/b"]"#, "a rule of its own"), ("[5]", "not 5")] {
+    for (sources, part) in [("[]", "is empty"), (r#"["a", "$queue/b"]"#, "a separate rule"), ("[5]", "got 5")] {
         let errors = load_errors(&format!("rule(\"r\", {sources}, |msg| ok);")).to_string();
         assert!(errors.contains(part), "{errors}");
     }

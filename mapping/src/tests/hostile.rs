@@ -229,14 +229,14 @@ fn what_closures_capture_of_the_file_stays() {
 #[test]
 fn natives_know_what_they_are_about_to_make() {
     for (script, part) in [
-        ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace(\"x\", t);", "bytes of text"),
-        ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace(\"\", t);", "bytes of text"),
-        ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace('x', t);", "bytes of text"),
+        ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace(\"x\", t);", "bytes exceeds the limit"),
+        ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace(\"\", t);", "bytes exceeds the limit"),
+        ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace('x', t);", "bytes exceeds the limit"),
         (
             "let t = repeat(\"x\", 60000); regex_replace(t, \"x+\", repeat(\"$0\", 20000));",
-            "a replacement of 40000 bytes",
+            "replacement must be at most 2048 bytes, got 40000",
         ),
-        ("let m = json(msg.text); let u = unflatten(m, \".\"); print(u.len());", "entries, of which 32768 are allowed"),
+        ("let m = json(msg.text); let u = unflatten(m, \".\"); print(u.len());", "entries exceeds the limit of 32768"),
     ] {
         let keys: Vec<String> = (0..8_000).map(|n| format!("\"{n}{}\":1", ".a".repeat(50))).collect();
         let host = Host::new().limits(Stage::Queued, PATIENT);
@@ -394,7 +394,7 @@ fn the_language_is_closed() {
         assert!(error.message.contains("cannot"), "{error}");
     }
     let failure = failure("sleep(10); ok");
-    assert!(failure.message.contains("do not sleep"), "{failure}");
+    assert!(failure.message.contains("`sleep` is not available"), "{failure}");
     assert_eq!(run("print(msg.topic); debug(1); ok").trace.expect("is asked for").prints.len(), 2);
 }
 

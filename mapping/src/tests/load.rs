@@ -20,9 +20,9 @@ fn an_error_shows_its_place() {
 #[test]
 fn unknown_names_are_found() {
     for (body, part) in [
-        ("enqueue(1, 2, 3, 4);", "it takes 2 or 3"),
+        ("enqueue(1, 2, 3, 4);", "expected 2 or 3"),
         ("msg.set_lvl(1, \"x\");", "did you mean \"set_level\"?"),
-        ("msg.level();", "method \"level\" with 0 arguments: it takes 1"),
+        ("msg.level();", "method \"level\" called with 0 arguments, expected 1"),
         ("mgs.topic = \"x\";", "did you mean \"msg\"?"),
         ("let x = okk;", "unknown variable \"okk\""),
         ("plc::decode(1);", "plc::decode"),
@@ -102,22 +102,22 @@ fn what_a_rule_says_wrongly_is_named() {
         ("rule(\"a b\", \"t\", |msg| ok);", "\"a b\""),
         ("rule(\"\", \"t\", |msg| ok);", "1 to 64"),
         ("rule(\"a\", \"t/#/x\", |msg| ok);", "\"t/#/x\""),
-        ("rule(\"a\", \"$log/+\", |msg| ok);", "the log \"+\""),
+        ("rule(\"a\", \"$log/+\", |msg| ok);", "invalid log name \"+\""),
         ("rule(\"a\", \"$queue/\", |msg| ok);", "must not be empty"),
         ("rule(\"a\", \"$share/g/t\", |msg| ok);", "$share/"),
-        ("rule(\"a\", \"t\", #{ retires: 1 }, |msg| ok);", "allowed are"),
-        ("rule(\"a\", \"t\", #{ retries: -1 }, |msg| ok);", "not -1"),
-        ("rule(\"a\", \"t\", #{ mode: \"at_most_once\", on_error: \"retry\" }, |msg| ok);", "no message comes again"),
+        ("rule(\"a\", \"t\", #{ retires: 1 }, |msg| ok);", "expected one of"),
+        ("rule(\"a\", \"t\", #{ retries: -1 }, |msg| ok);", "got -1"),
+        ("rule(\"a\", \"t\", #{ mode: \"at_most_once\", on_error: \"retry\" }, |msg| ok);", "`on_error` must be"),
         ("rule(\"a\", \"t\", #{ from: \"now\" }, |msg| ok);", "a rule on a topic"),
         ("rule(\"a\", \"t\", #{ on_error: \"refuse\" }, |msg| ok);", "\"dead_letter\" or \"retry\" or \"pass\""),
         ("rule(\"a\", \"$queue/q\", #{ stage: \"ingress\" }, |msg| ok);", "topic filter"),
-        ("rule(\"a\", \"t\", #{ operations: 1000000000 }, |msg| ok);", "allowed are"),
+        ("rule(\"a\", \"t\", #{ operations: 1000000000 }, |msg| ok);", "expected one of"),
         ("rule(\"a\", \"t\", || ok);", "one parameter"),
-        ("rule(\"a\", \"t\", |a, b| ok);", "has 2"),
+        ("rule(\"a\", \"t\", |a, b| ok);", "got 2"),
         ("rule(\"a\", \"t\", Fn(\"nope\"));", "nope"),
         ("rule(\"a\", \"t\", |msg| { ok );", "1:"),
-        ("publish(\"a\", \"b\");", "within a rule"),
-        ("loop { }", "more time"),
+        ("publish(\"a\", \"b\");", "inside a rule"),
+        ("loop { }", "time limit exceeded"),
         ("rule(\"a\", \"t\", |msg| { rule(\"b\", \"t\", |msg| ok); ok }); throw 5;", "5"),
     ] {
         let error = first(rule);
@@ -139,10 +139,10 @@ fn files_are_loaded_together() {
     assert_eq!(ingress("x"), ["a"]);
     assert!(ingress("y").is_empty());
     assert_eq!(rules.warnings().len(), 1);
-    assert!(rules.warnings()[0].message.contains("\"a\" (1.rhai) comes first"), "{}", rules.warnings()[0]);
+    assert!(rules.warnings()[0].message.contains("\"a\" (1.rhai) runs first"), "{}", rules.warnings()[0]);
     let errors = Ruleset::load(&Host::new(), &[("1", one), ("2", one), ("3", "nope();")]).expect_err("is wrong");
     assert_eq!(errors.0.len(), 3, "{errors}");
-    assert!(errors.to_string().contains("rule \"a\" is there already: 1:1"), "{errors}");
+    assert!(errors.to_string().contains("rule \"a\" is already defined at 1:1"), "{errors}");
 }
 
 #[test]

@@ -110,10 +110,10 @@ fn a_restart_goes_on_where_the_rule_was() {
 #[test]
 fn what_cannot_be_a_silence_is_said_when_the_file_is_loaded() {
     for (script, words) in [
-        (r#"silence("s", "t", "soon", |msg| { ok });"#, "\"soon\" is not a duration"),
-        (r#"silence("s", "t", 0, |msg| { ok });"#, "a silence has a length"),
-        (r#"silence("s", "t", "1m", #{ returns: 1 }, |msg| { ok });"#, "returns is true or false"),
-        (r#"silence("s", "t", "1m", #{ stage: "ingress" }, |msg| { ok });"#, "leave out stage"),
+        (r#"silence("s", "t", "soon", |msg| { ok });"#, "invalid duration \"soon\""),
+        (r#"silence("s", "t", 0, |msg| { ok });"#, "must be greater than zero"),
+        (r#"silence("s", "t", "1m", #{ returns: 1 }, |msg| { ok });"#, "`returns` must be true or false"),
+        (r#"silence("s", "t", "1m", #{ stage: "ingress" }, |msg| { ok });"#, "\nhint: remove the `stage` option"),
     ] {
         let errors = load_errors(script).to_string();
         assert!(errors.contains(words), "{errors}");

@@ -27,7 +27,8 @@ const CONSTRUCTS: [&str; 14] = [
     "state.remove(\"k\"); state.changed(\"k\", A); state.changed(\"k\", B)",
 ];
 
-/// Functions that ask for the type of a value or write its bytes, write to the console, wait, or have no result to compare.
+/// Functions that ask for the type of a value or write its bytes, write to the console, wait, or have no result to
+/// compare.
 const EXEMPT: [&str; 11] =
     ["type_of", "print", "debug", "sleep", "random", "exit", "tag", "set_tag", "range", "write_be", "write_le"];
 
@@ -84,7 +85,7 @@ fn outcome(bench: &Bench, script: &str, numbers: [&str; 2]) -> Option<String> {
         Ok(value) => Some(to_cbor(&value).map_or_else(|_| value.to_string(), |cbor| format!("{cbor:x?}"))),
         Err(error) => {
             // Some functions take a text as the name of a callback.
-            let is_missing = error.contains("Function not found") && !error.contains("some text");
+            let is_missing = error.to_lowercase().contains("function not found") && !error.contains("some text");
             assert!(!is_missing, "{script}: {error}");
             None
         }

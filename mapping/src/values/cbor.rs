@@ -31,7 +31,7 @@ pub(crate) fn from_cbor(bytes: &[u8]) -> Result<Dynamic, ValueError> {
     let mut source = Decoder::new(bytes);
     let value = read(&mut source, &mut Room::new(crate::meter::memory_bytes()), DEPTH_MAX)?;
     if source.position() < bytes.len() {
-        return Err(wrong(&source, "more than one value"));
+        return Err(wrong(&source, "trailing data"));
     }
     Ok(value)
 }
@@ -63,7 +63,7 @@ fn read(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Result<
         Type::Array | Type::ArrayIndef => read_array(source, room, inner(source, depth_left)?)?,
         Type::Map | Type::MapIndef => read_map(source, room, inner(source, depth_left)?)?,
         Type::Tag => read_tagged(source, room, inner(source, depth_left)?)?,
-        other => return Err(wrong(source, &format!("{other}, which is no value"))),
+        other => return Err(wrong(source, &format!("unexpected {other}"))),
     })
 }
 
@@ -99,7 +99,7 @@ fn read_map(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Res
             Ok(text) => Identifier::from(text.as_str()),
             Err(_) if key.is_int() => Identifier::from(key.to_string()),
             Err(_) => {
-                let what = format!("a key of type {}: only texts and integers can be one", key.type_name());
+                let what = format!("unsupported map key of type {}", key.type_name());
                 return Err(ValueError::Cbor { offset: at, what });
             }
         };
@@ -133,7 +133,7 @@ fn read_tagged(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> 
         TAG_INTEGER | TAG_INTEGER_NEGATIVE => {
             let bytes = read_bytes(source)?;
             if bytes.len() > INTEGER_BYTES_MAX {
-                return Err(wrong(source, &format!("an integer of more than {INTEGER_BYTES_MAX} bytes")));
+                return Err(wrong(source, &format!("integer longer than {INTEGER_BYTES_MAX} bytes")));
             }
             let negative = tag == TAG_INTEGER_NEGATIVE;
             Ok(Number::read(&decimal_of(&bytes, negative)))
@@ -141,7 +141,7 @@ fn read_tagged(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> 
         TAG_DECIMAL => {
             let parts = read(source, room, depth_left)?.into_array().unwrap_or_default();
             let [exponent, mantissa] = parts.as_slice() else {
-                return Err(wrong(source, "a decimal fraction that is not an exponent and a mantissa"));
+                return Err(wrong(source, "decimal fraction is not an [exponent, mantissa] pair"));
             };
             let digits = match mantissa.as_int() {
                 Ok(int) => Some(int.to_string()),
@@ -149,7 +149,7 @@ fn read_tagged(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> 
             };
             match (exponent.as_int(), digits) {
                 (Ok(exponent), Some(digits)) => Ok(Number::read(&fraction(&digits, exponent))),
-                _ => Err(wrong(source, "a decimal fraction that is not of integers")),
+                _ => Err(wrong(source, "non-integer exponent or mantissa in decimal fraction")),
             }
         }
         _ => read(source, room, depth_left),
@@ -300,7 +300,7 @@ fn done<T>(result: Result<&mut T, minicbor::encode::Error<std::convert::Infallib
 
 /// Returns the depth that is left inside of an array, a map or a tag.
 fn inner(source: &Decoder<'_>, depth_left: usize) -> Result<usize, ValueError> {
-    let too_deep = || wrong(source, &format!("more than {DEPTH_MAX} arrays, maps and tags in each other"));
+    let too_deep = || wrong(source, &format!("nesting deeper than {DEPTH_MAX} levels"));
     depth_left.checked_sub(1).ok_or_else(too_deep)
 }
 

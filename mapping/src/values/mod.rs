@@ -39,7 +39,7 @@ pub(crate) enum ValueError {
     #[error(transparent)]
     Json(#[from] JsonError),
     /// The bytes are not CBOR, or exceed the limits.
-    #[error("not CBOR that can be read: {what} at byte {offset}")]
+    #[error("invalid CBOR: {what} at byte {offset}")]
     Cbor {
         /// Offset of the error in bytes, starting at 0.
         offset: usize,
@@ -47,16 +47,13 @@ pub(crate) enum ValueError {
         what: String,
     },
     /// The value is nested too deeply to be written.
-    #[error("the value is deeper than {DEPTH_MAX} arrays and maps")]
+    #[error("value is nested more than {DEPTH_MAX} levels deep")]
     TooDeep,
     /// JSON cannot represent blobs.
-    #[error("JSON has no bytes; write the blob as text with base64(blob) or hex(blob)")]
+    #[error("JSON cannot represent a blob (hint: encode it with `base64(blob)` or `hex(blob)`)")]
     Blob,
     /// The type exists only in scripts.
-    #[error(
-        "a value of type {0} cannot be written; allowed are maps, arrays, texts, numbers, true, false, () and, in \
-         CBOR, blobs"
-    )]
+    #[error("cannot serialize a value of type {0}")]
     Type(String),
 }
 

@@ -91,10 +91,8 @@ fn compare_with_text(ctx: &NativeCallContext<'_>, operands: &mut [&mut Dynamic],
             "==" | "!=" => Ok((name == "!=").into()),
             _ => {
                 let text = shown(operands[index]);
-                Err(format!(
-                    "{name} needs numbers, and {text} is none: to_number(value, default) gives a number in any case"
-                )
-                .into())
+                Err(format!("operator `{name}` requires numbers, got {text} (hint: use `to_number(value, default)`)")
+                    .into())
             }
         };
     };
@@ -119,8 +117,8 @@ fn join(operands: &[&mut Dynamic]) -> Outcome<String> {
             continue;
         };
         if is_reading(&text) && Decimal::parse(&text).is_some() {
-            let remedy = "for a sum convert it with to_number, and for a longer text write `${a}${b}`";
-            return Err(format!("+ has a number and the text \"{}\": {remedy}", *text).into());
+            let remedy = "use `to_number` to add, or `${a}${b}` to concatenate";
+            return Err(format!("ambiguous `+` between a number and the string \"{}\" (hint: {remedy})", *text).into());
         }
         joined.push_str(&text);
     }
@@ -183,8 +181,12 @@ fn register_comparisons(engine: &mut Engine, own: TypeId) {
         for (name, _) in ORDERINGS {
             for types in [[own, other], [other, own]] {
                 engine.register_raw_fn(*name, types, move |_, operands| -> Outcome<bool> {
-                    Err(format!("{name} needs numbers, and has {} and {}", shown(operands[0]), shown(operands[1]))
-                        .into())
+                    Err(format!(
+                        "operator `{name}` requires numbers, got {} and {}",
+                        shown(operands[0]),
+                        shown(operands[1])
+                    )
+                    .into())
                 });
             }
         }

@@ -100,5 +100,5 @@ fn call(
 
 fn needs_integer(ctx: &NativeCallContext<'_>, number: &Dynamic) -> String {
     let number = number_text(number).unwrap_or_default();
-    format!("{} needs a whole number of 64 bits, and not {number}: see round and floor", ctx.fn_name())
+    format!("`{}` requires a 64-bit integer, got {number} (hint: use `round` or `floor`)", ctx.fn_name())
 }

@@ -108,7 +108,7 @@ fn what_is_too_deep_is_an_error() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
     assert_eq!(again(&nested(DEPTH_MAX)), nested(DEPTH_MAX));
     let error = from_json(nested(DEPTH_MAX + 1).as_bytes()).expect_err("too deep");
-    assert!(error.to_string().contains("more than 64 arrays"), "{error}");
+    assert!(error.to_string().contains("nesting depth exceeds 64"), "{error}");
     assert!(from_json("[".repeat(100_000).as_bytes()).is_err());
     assert!(from_cbor(&[0x81; 100_000]).is_err());
     assert!(from_cbor(&[0xc6; 100_000]).is_err());

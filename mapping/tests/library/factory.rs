@@ -40,7 +40,7 @@ fn a_new_birth_ends_the_old_aliases() {
     player.publish("spBv1.0/g/NBIRTH/n", b"");
     assert_eq!(player.publish("spBv1.0/g/NDATA/n", DATA), ["m [null]"; 2]);
     let failure = player.try_message(&player::publish("spBv1.0/g/NDATA/n", b"{}", 0)).expect_err("no Sparkplug");
-    assert!(failure.to_string().contains("is no Sparkplug B"), "{failure}");
+    assert!(failure.to_string().contains("invalid Sparkplug B"), "{failure}");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_line_for_influxdb_has_its_escapes() {
     let expected = r#"air\,\ inside,room=big\ hall a\=b=true,note="say \"hi\"",t=21 1500000000"#;
     assert_eq!(line(r#"{"t": 21, "a=b": true, "note": "say \"hi\"", "gap": null}"#).as_deref(), Ok(expected));
     for (payload, words) in
-        [("{}", "at least one field"), (r#"{"a": [1]}"#, "no number"), (r#"{"a": "x\ny"}"#, "line break")]
+        [("{}", "at least one field"), (r#"{"a": [1]}"#, "must be a number"), (r#"{"a": "x\ny"}"#, "line break")]
     {
         assert!(line(payload).is_err_and(|error| error.contains(words)), "{payload}");
     }
@@ -91,7 +91,7 @@ fn protobuf_is_read_by_a_descriptor_file() {
         called.result.map_or_else(|failure| failure.to_string(), |_| player::line(&called.outputs[0]))
     };
     if !is_built_in {
-        return assert!(call("plant.Reading", READING).contains("without the feature"));
+        return assert!(call("plant.Reading", READING).contains("without the `protobuf` feature"));
     }
     let last = r#"{"celsius":0,"mode":"OFF","steps":[],"total":1}"#;
     let expected =
@@ -99,6 +99,6 @@ fn protobuf_is_read_by_a_descriptor_file() {
     assert_eq!(call("plant.Reading", READING), expected);
     // Regression: the values were counted only after all of them had been made.
     assert!(call("plant.Reading", &b"\x2a\x02\x20\x01".repeat(120_000)).contains("more than 262144 values"));
-    assert!(call("Reading", READING).contains("no descriptor file has the type"));
-    assert!(call("plant.Reading", b"\xFF").contains("the bytes are no plant.Reading"));
+    assert!(call("Reading", READING).contains("unknown message type"));
+    assert!(call("plant.Reading", b"\xFF").contains("invalid plant.Reading message"));
 }

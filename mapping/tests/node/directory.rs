@@ -89,13 +89,13 @@ async fn one_that_is_there_already_is_told_and_the_others_act() {
     publish(&node, "a/1", "x").await;
     assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["one x"]);
     let Reloaded { failed, .. } = rules.reload().await;
-    assert!(failed.len() == 1 && failed[0].1.contains("\"r\" is there already: a.rhai:1"), "{failed:?}");
+    assert!(failed.len() == 1 && failed[0].1.contains("\"r\" is already defined at a.rhai:1"), "{failed:?}");
     fs::write(folder.file("bytes.rhai"), [0xff, 0xfe]).unwrap();
     fs::write(folder.file("sp ace.rhai"), script("x")).unwrap();
     let Reloaded { failed, .. } = rules.reload().await;
     let whys: Vec<&str> = failed.iter().map(|(_, why)| &**why).collect();
-    assert!(whys.iter().any(|why| why.contains("no text in UTF-8")), "{whys:?}");
-    assert!(whys.iter().any(|why| why.contains("cannot be the name of a script")), "{whys:?}");
+    assert!(whys.iter().any(|why| why.contains("invalid UTF-8")), "{whys:?}");
+    assert!(whys.iter().any(|why| why.contains("invalid script name")), "{whys:?}");
 }
 
 /// A file that is being written is not read: half of a script may be valid as well, but without the other rules.

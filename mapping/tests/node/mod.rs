@@ -74,7 +74,10 @@ async fn ask(node: &Node, command: &str, fields: Value) -> Result<Value, String>
         .unwrap()
         .carry_out(command, fields, CommandContext { caller: None, room: 1 << 20 })
         .await
-        .map_err(|error| error.message)
+        .map_err(|error| match error.hint {
+            Some(hint) => format!("{}\nhint: {hint}", error.message),
+            None => error.message,
+        })
 }
 
 async fn stats(node: &Node, rule: &str) -> Value {

@@ -144,8 +144,8 @@ async fn at_most_once_is_done_with_before_the_call() {
     assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["x"]);
     until("it is done with", || waiting(&node, "rules/once") == 0).await;
     // A group keeps its mode. With another mode, the existing messages would be delivered twice, or not at all.
-    let why = rules.apply("test", r#"rule("once", "a/+", |msg| ok);"#).await.unwrap_err();
-    assert!(why.contains("test.rhai:1") && why.contains("another mode"), "{why}");
+    let why = rules.apply("test", r#"rule("once", "a/+", |msg| ok);"#).await.unwrap_err().message;
+    assert!(why.contains("test.rhai:1") && why.contains("cannot change the mode"), "{why}");
 }
 
 #[tokio::test]
@@ -231,9 +231,9 @@ async fn what_comes_at_most_once_waits_as_well() {
         assert!(begun.elapsed() < Duration::from_secs(9), "it took {:?}", begun.elapsed());
         publish(&node, "b/1", "x").await;
         let letter = next(&mut consumer(&node, "$dead/rules/again")).await;
-        assert!(letter.envelope().header("primer-reason").unwrap().contains("at most once"));
+        assert!(letter.envelope().header("primer-reason").unwrap().contains("at_most_once"));
         let why = rules.apply("x", r#"rule("x", "x", #{ mode: "at_most_once", on_error: "retry" }, |msg| ok);"#).await;
-        assert!(why.unwrap_err().contains("no message comes again"));
+        assert!(why.unwrap_err().message.contains("`on_error` must be"));
         node.shutdown(Duration::from_secs(1)).await;
     }
 }
@@ -327,4 +327,31 @@ async fn a_rule_that_waits_ends_with_its_node() {
         let abandoned = if mode == "at_most_once" { 3 } else { 0 };
         assert_eq!(node.drops().get(primer::drops::Reason::Abandoned), abandoned);
     }
+}
+
+/// Regression test: a rule that failed on every message raised no alarm. The rule runs at the ingress stage so that
+/// each call has finished when `publish` returns.
+#[tokio::test]
+async fn list_problems_reports_rule_after_consecutive_failures() {
+    let node = memory().await;
+    let script = r#"rule("r", "a", #{ stage: "ingress" }, |msg| { if msg.text == "bad" { throw "boom"; } ok });"#;
+    let rules = with_script(&node, script).await;
+    let problems_after = async |payloads: &[&str]| {
+        for payload in payloads {
+            publish(&node, "a", payload).await;
+        }
+        ask(&node, "listProblems", json!({})).await.unwrap()
+    };
+    let healthy = json!({"suspended": [], "failing": [], "misspelled_fields": []});
+    assert_eq!(problems_after(&["bad", "bad", "good", "bad", "bad"]).await, healthy);
+
+    let failing = &problems_after(&["bad"]).await["failing"];
+    let error = &stats(&node, "r").await["last_failure"];
+    assert!(error.as_str().unwrap().ends_with("boom"), "{error}");
+    assert_eq!(*failing, json!([{"rule": "r", "failed": 3, "error": error}]));
+    assert_eq!(problems_after(&["good"]).await, healthy, "a success clears the problem");
+
+    assert_eq!(problems_after(&["bad"; 4]).await["failing"][0]["failed"], 4);
+    rules.apply("test", &script.replace("boom", "bang")).await.unwrap();
+    assert_eq!(problems_after(&[]).await, healthy, "a new version clears the problem");
 }

@@ -32,7 +32,7 @@ async fn a_script_is_applied_and_taken_back() {
     publish(&node, "a/1", "x").await;
     assert_eq!(texts(&mut out, 1).await, ["one x"]);
     let why = ask(&node, "rollbackScript", json!({"name": "test"})).await.unwrap_err();
-    assert!(why.contains("no version before"), "{why}");
+    assert!(why.contains("no earlier version"), "{why}");
     assert_eq!(
         ask(&node, "rollbackScript", json!({"name": "test", "version": 2})).await.unwrap(),
         json!({"version": 2})
@@ -59,20 +59,20 @@ async fn what_is_wrong_changes_nothing_and_says_where() {
         ("rule(\"r\", \"a/+\", |msg| {\n    enqeue(\"out\", msg);\n    ok\n});", ["test.rhai:2:5", "enqeue"]),
         ("rule(\"r\", \"a/+\", |msg| {\n    let x = ;\n});", ["test.rhai:2:13", "let x = ;"]),
         ("rule(\"r\", \"a/+/#/b\", |msg| ok);", ["test.rhai:1:1", "a/+/#/b"]),
-        ("rule(\"r\", \"a/+\", #{ mod: 1 }, |msg| ok);", ["test.rhai:1:1", "allowed are stage"]),
-        ("rule(\"r\", \"a/+\", |msg| { publish(\"a/b\", msg); ok });", ["test.rhai:1:1", "circles"]),
-        ("rule(\"r\", \"$reply/#\", |msg| ok);", ["test.rhai:1", "can be bound"]),
+        ("rule(\"r\", \"a/+\", #{ mod: 1 }, |msg| ok);", ["test.rhai:1:1", "expected one of: stage"]),
+        ("rule(\"r\", \"a/+\", |msg| { publish(\"a/b\", msg); ok });", ["test.rhai:1:1", "message loop"]),
+        ("rule(\"r\", \"$reply/#\", |msg| ok);", ["test.rhai:1", "cannot bind"]),
     ] {
-        let why = rules.apply("test", text).await.unwrap_err();
+        let why = rules.apply("test", text).await.unwrap_err().message;
         assert!(words.iter().all(|word| why.contains(word)), "{why}");
         let why = ask(&node, "applyScript", json!({"name": "test", "text": text, "check": true})).await.unwrap_err();
         assert!(words.iter().all(|word| why.contains(word)), "{why}");
     }
     // Another file already contains the rule.
-    let why = rules.apply("other", &script("two")).await.unwrap_err();
-    assert!(why.contains("\"r\" is there already"), "{why}");
-    let why = rules.apply("../x", &script("two")).await.unwrap_err();
-    assert!(why.contains("cannot be the name of a script"), "{why}");
+    let why = rules.apply("other", &script("two")).await.unwrap_err().message;
+    assert!(why.contains("\"r\" is already defined"), "{why}");
+    let why = rules.apply("../x", &script("two")).await.unwrap_err().message;
+    assert!(why.contains("invalid script name"), "{why}");
     publish(&node, "a/1", "x").await;
     assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["one x"]);
     let checked =
@@ -87,15 +87,15 @@ async fn commands_say_what_is_wrong_with_them() {
     let node = memory().await;
     let _rules = with_script(&node, &script("one")).await;
     for (command, fields, words) in [
-        ("lsRules", json!({}), "there is no command `lsRules`"),
-        ("stats", json!({"rule": "nobody"}), "there is no rule \"nobody\": there are r"),
+        ("lsRules", json!({}), "unknown command \"lsRules\""),
+        ("stats", json!({"rule": "nobody"}), "rule \"nobody\" not found\nhint: available rules: r"),
         ("stats", json!({"rules": "r"}), "`rules`"),
-        ("getScript", json!({"name": "nothing"}), "no script \"nothing.rhai\""),
-        ("getScript", json!({"name": "test", "version": 9}), "no version 9"),
-        ("removeScript", json!({"name": "nothing"}), "no script \"nothing.rhai\""),
+        ("getScript", json!({"name": "nothing"}), "script \"nothing.rhai\" not found"),
+        ("getScript", json!({"name": "test", "version": 9}), "version 9 of script \"test.rhai\" not found"),
+        ("removeScript", json!({"name": "nothing"}), "script \"nothing.rhai\" not found"),
         ("applyScript", json!({"name": "x"}), "missing field `text`"),
-        ("trace", json!({"topic": "a/#/b"}), "a topic filter"),
-        ("trace", json!({"calls": 1000}), "1 to 100"),
+        ("trace", json!({"topic": "a/#/b"}), "invalid topic filter"),
+        ("trace", json!({"calls": 1000}), "between 1 and 100"),
         ("reload", json!({}), "--rules DIR"),
     ] {
         let why = ask(&node, command, fields).await.unwrap_err();
@@ -160,7 +160,7 @@ async fn old_versions_make_room() {
         assert!(script["versions"].as_array().unwrap().len() >= 2, "{scripts}");
     }
     let too_long = format!("rule(\"r\", \"a\", |msg| ok);\n{long}{long}");
-    let why = rules.apply("long", &too_long).await.unwrap_err();
+    let why = rules.apply("long", &too_long).await.unwrap_err().message;
     assert!(why.contains("bytes"), "{why}");
 }
 
@@ -175,8 +175,8 @@ async fn a_script_that_is_not_kept_is_told() {
         let fits = |number: &usize| table.set(&format!("other/{bytes}/{number}"), Some(&filling)).is_ok();
         assert!((0..).take_while(fits).count() > 0);
     }
-    let why = rules.apply("test", &script("one")).await.unwrap_err();
-    assert!(why.contains("it acts, and the next start does not know of it") && why.contains("at most"), "{why}");
+    let why = rules.apply("test", &script("one")).await.unwrap_err().message;
+    assert!(why.contains("will be lost on restart") && why.contains("is full"), "{why}");
     publish(&node, "a/1", "x").await;
     assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["one x"]);
 }

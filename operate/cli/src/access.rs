@@ -12,60 +12,62 @@ use primer_broker::commands::access::{
     Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
     GetAccess, GetRights, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement, SetRights,
 };
+use primer_diagnostic::Diagnostic;
 use serde_json::json;
 
 use crate::{
     control::{self, Target},
     passwd::{self, Hashing},
+    report,
     table::{Align::Left, Table, plain},
 };
 
 /// Subcommands of `primer user`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum User {
-    /// List the users.
+    /// List users.
     Ls(Users),
-    /// Show what a user may do.
+    /// Show a user's permissions.
     #[command(disable_help_flag = true)]
     Show {
-        /// User name.
+        /// Username.
         name: String,
         #[command(flatten)]
         target: Target,
     },
-    /// Create a user. Asks for the password, or reads it from standard input.
+    /// Create a user. Prompts for the password, or reads it from standard input.
     Create {
-        /// Set of permissions for the user. Without one, the user may do only what `primer acl create` allows.
-        #[arg(long, value_name = "SET", value_parser = presets(), conflicts_with = "file")]
-        rights: Option<Preset>,
+        /// Permission preset. If omitted, the user only has the access granted with `primer acl create`.
+        #[arg(long, value_name = "PRESET", value_parser = presets(), conflicts_with = "file")]
+        permissions: Option<Preset>,
         #[command(flatten)]
         device: Device,
         #[command(flatten)]
         login: Login,
     },
-    /// Replace the permissions of a user with another set. Rules that deny access are kept.
+    /// Replace a user's permissions with a preset. Deny rules are kept.
     #[command(disable_help_flag = true)]
     Update {
-        /// User name.
+        /// Username.
         name: String,
-        /// New set of permissions.
-        #[arg(long, value_name = "SET", value_parser = presets())]
-        rights: Preset,
+        /// New permission preset.
+        #[arg(long, value_name = "PRESET", value_parser = presets())]
+        permissions: Preset,
         #[command(flatten)]
         device: Device,
         #[command(flatten)]
         target: Target,
     },
-    /// Change the password of a user, and disconnect the user's clients.
+    /// Change a user's password and disconnect the user's clients.
     Passwd(Login),
-    /// Delete a user with its rights, and disconnect the user's clients.
+    /// Delete a user and their ACL rules, and disconnect the user's clients.
     Rm {
-        /// User name.
+        /// Username.
         name: String,
         #[command(flatten)]
         users: Users,
     },
-    /// Hash the passwords that a password file has in plain text.
+    /// Hash all plaintext passwords in a password file.
     Hash {
         /// Password file.
         #[arg(short, long)]
@@ -73,7 +75,7 @@ pub(crate) enum User {
         #[command(flatten)]
         hashing: Hashing,
     },
-    /// Refuse all clients without a user name and a password, or admit them again.
+    /// Turn mandatory authentication on or off. When on, anonymous clients are rejected.
     #[command(disable_help_flag = true)]
     Require(Switch),
 }
@@ -81,29 +83,29 @@ pub(crate) enum User {
 /// Subcommands of `primer acl`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Acl {
-    /// Create a rule, such as: --user alice readwrite 'home/#'
+    /// Add an ACL rule, for example `primer acl create --user alice readwrite 'home/#'`.
     #[command(disable_help_flag = true)]
     Create(RuleArgs),
-    /// Remove a rule. Takes the same arguments as `create`.
+    /// Remove an ACL rule. Takes the same arguments as `create`.
     #[command(disable_help_flag = true)]
     Rm(RuleArgs),
-    /// List the rules.
+    /// List ACL rules.
     #[command(disable_help_flag = true)]
     Ls(Target),
-    /// Show what a user or a device may really do, with the rule that decides.
+    /// Show the effective permissions of a user or device, and which rule applies.
     #[command(disable_help_flag = true)]
     Check {
-        /// User name or identifier of a device; "" for a client without a login.
+        /// Username or device ID; use "" for anonymous clients.
         name: String,
-        /// Topic or filter to decide about.
+        /// Topic or topic filter to check.
         topic: Option<String>,
         #[command(flatten)]
         target: Target,
     },
-    /// Take the files that the broker has in access.password_file and access.acl_file into its cluster.
+    /// Import the broker's `access.password_file` and `access.acl_file` into the cluster.
     #[command(disable_help_flag = true)]
     Import(Target),
-    /// Deny everything that no rule allows, or end that.
+    /// Turn ACL enforcement on or off. When on, anything that no rule allows is denied.
     #[command(disable_help_flag = true)]
     Require(Switch),
 }
@@ -112,7 +114,7 @@ pub(crate) enum Acl {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Users {
-    /// Work on a password file in mosquitto's format, and not on a running broker.
+    /// Use a mosquitto-format password file instead of a running broker.
     #[arg(short, long)]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -121,9 +123,9 @@ pub(crate) struct Users {
 
 #[derive(Debug, Args)]
 pub(crate) struct Login {
-    /// User name.
+    /// Username.
     name: String,
-    /// Hash from a password file, in place of a password.
+    /// Use an existing hash from a password file instead of a password.
     #[arg(long, conflicts_with = "file")]
     hash: Option<String>,
     #[command(flatten)]
@@ -134,15 +136,15 @@ pub(crate) struct Login {
 
 #[derive(Debug, Args)]
 pub(crate) struct Device {
-    /// Topic that is configured in the device: Tasmota's "Topic", Shelly's ID or "MQTT prefix", ESPHome's name, or
-    /// Zigbee2MQTT's base topic [default: the user name; for zigbee2mqtt, "zigbee2mqtt"].
-    #[arg(long, requires = "rights")]
+    /// Topic configured on the device: Tasmota's "Topic", Shelly's ID or "MQTT prefix", ESPHome's name, or
+    /// Zigbee2MQTT's base topic [default: the username, or "zigbee2mqtt" for that preset].
+    #[arg(long, requires = "permissions")]
     topic: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Switch {
-    /// New state.
+    /// Whether to enforce the requirement.
     #[arg(value_parser = ["on", "off"])]
     state: String,
     #[command(flatten)]
@@ -153,10 +155,10 @@ pub(crate) struct Switch {
 pub(crate) struct RuleArgs {
     #[command(flatten)]
     who: Who,
-    /// Right. `deny` overrides all other rules.
+    /// Access type. `deny` overrides all other rules.
     #[arg(value_parser = PossibleValuesParser::new(Access::ALL.map(Access::name)).try_map(access))]
     access: Access,
-    /// Topic filter. For a group and for everybody, %u stands for the user name and %c for the client identifier.
+    /// Topic filter. With --group or --everybody, %u expands to the username and %c to the client ID.
     topic: String,
     #[command(flatten)]
     target: Target,
@@ -165,23 +167,23 @@ pub(crate) struct RuleArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Who {
-    /// The rule is for this user.
+    /// Apply the rule to this user.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// The rule is for the members of this group.
+    /// Apply the rule to members of this group.
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
-    /// The rule is for clients without a login.
+    /// Apply the rule to anonymous clients.
     #[arg(long)]
     anonymous: bool,
-    /// The rule is for all clients.
+    /// Apply the rule to all clients.
     #[arg(long)]
     everybody: bool,
 }
 
 pub(crate) fn user(what: &User) -> anyhow::Result<()> {
     if let User::Create { login, .. } | User::Passwd(login) = what {
-        login.users.target.check_login("The new password is asked for, or read from standard input")?;
+        login.users.target.check_login("enter the new password at the prompt, or pass it on standard input")?;
     }
     match what {
         User::Ls(Users { file: Some(file), target }) => {
@@ -197,43 +199,47 @@ pub(crate) fn user(what: &User) -> anyhow::Result<()> {
         User::Create { login: Login { name, hashing, users: Users { file: Some(file), .. }, .. }, .. } => {
             passwd::create(file, name, hashing)
         }
-        User::Create { rights, device, login } => {
-            let request = CreateUser { rights: *rights, topic: device.topic.clone(), ..login.request()? };
-            let hint = rights.map(|rights| device.hint(&login.name, rights)).unwrap_or_default();
-            change(&login.users.target, &request, &format!("the user {} is created{hint}", login.name))
+        User::Create { permissions, device, login } => {
+            let request = CreateUser { permissions: *permissions, topic: device.topic.clone(), ..login.request()? };
+            let hint = permissions.map(|preset| device.hint(&login.name, preset)).unwrap_or_default();
+            change(&login.users.target, &request, &format!("created user {:?}{hint}", login.name))
         }
-        User::Update { name, rights, device, target } => {
-            let request = SetRights { name: name.clone(), rights: *rights, topic: device.topic.clone() };
-            change(target, &request, &format!("updated the permissions of {name}{}", device.hint(name, *rights)))
+        User::Update { name, permissions, device, target } => {
+            let request = SetRights { name: name.clone(), permissions: *permissions, topic: device.topic.clone() };
+            change(
+                target,
+                &request,
+                &format!("updated permissions of user {name:?}{}", device.hint(name, *permissions)),
+            )
         }
         User::Passwd(Login { name, hashing, users: Users { file: Some(file), .. }, .. }) => {
             passwd::change(file, name, hashing)
         }
-        User::Passwd(login) => change(&login.users.target, &SetPassword(login.request()?), "the password is changed"),
+        User::Passwd(login) => change(&login.users.target, &SetPassword(login.request()?), "changed password"),
         User::Rm { name, users: Users { file: Some(file), .. } } => passwd::remove(file, name),
         User::Rm { name, users } => {
-            change(&users.target, &DeleteUser { name: name.clone() }, &format!("the user {name} is deleted"))
+            change(&users.target, &DeleteUser { name: name.clone() }, &format!("deleted user {name:?}"))
         }
         User::Hash { file, hashing } => passwd::hash_plain(file, hashing),
-        User::Require(switch) => switch.set(Requirement::Login, "a login"),
+        User::Require(switch) => switch.set(Requirement::Login, "mandatory authentication"),
     }
 }
 
 pub(crate) fn acl(what: &Acl) -> anyhow::Result<()> {
     match what {
-        Acl::Create(arguments) => change(&arguments.target, &AddAclRule(arguments.rule()), "the rule is added"),
-        Acl::Rm(arguments) => change(&arguments.target, &RemoveAclRule(arguments.rule()), "the rule is removed"),
+        Acl::Create(arguments) => change(&arguments.target, &AddAclRule(arguments.rule()), "added ACL rule"),
+        Acl::Rm(arguments) => change(&arguments.target, &RemoveAclRule(arguments.rule()), "removed ACL rule"),
         Acl::Ls(target) => control::show(target, &GetAccess {}, rules),
         Acl::Check { name, topic, target } => {
             let user = Some(name.clone()).filter(|name| !name.is_empty());
             control::show(target, &GetRights { user, topic: topic.clone() }, rights)
         }
         Acl::Import(target) => {
-            let done =
-                "the cluster has the users and rules: remove password_file and acl_file from [access], and reload";
+            let done = "imported users and ACL rules into the cluster\nhint: remove `password_file` and `acl_file` \
+                        from [access], then run `primer reload`";
             change(target, &ImportFiles {}, done)
         }
-        Acl::Require(switch) => switch.set(Requirement::Rule, "a rule"),
+        Acl::Require(switch) => switch.set(Requirement::Rule, "ACL enforcement"),
     }
 }
 
@@ -244,7 +250,13 @@ impl Login {
             Some(hash) => hash.clone(),
             None => self.hashing.ask()?.to_string(),
         };
-        Ok(CreateUser { name: self.name.clone(), password: None, password_hash: Some(hash), rights: None, topic: None })
+        Ok(CreateUser {
+            name: self.name.clone(),
+            password: None,
+            password_hash: Some(hash),
+            permissions: None,
+            topic: None,
+        })
     }
 }
 
@@ -255,8 +267,8 @@ impl Device {
         let set = format!("{rights:?}").to_lowercase();
         assumed.map_or_else(String::new, |topic| {
             format!(
-                "\nhint: the device's topic must be {topic:?}; otherwise run `primer user update {user} --rights {set} \
-                 --topic TOPIC`"
+                "\nhint: the device must use the topic {topic:?}; to use another one, run \
+                 `primer user update {user} --permissions {set} --topic TOPIC`"
             )
         })
     }
@@ -265,7 +277,7 @@ impl Device {
 impl Switch {
     fn set(&self, name: Requirement, what: &str) -> anyhow::Result<()> {
         let is_on = self.state == "on";
-        let done = if is_on { format!("{what} is required") } else { format!("{what} is not required any more") };
+        let done = if is_on { format!("enabled {what}") } else { format!("disabled {what}") };
         change(&self.target, &SetRequirement { name, is_on }, &done)
     }
 }
@@ -285,21 +297,21 @@ impl RuleArgs {
 
 #[expect(clippy::needless_pass_by_value, reason = "clap passes the value")]
 fn access(word: String) -> anyhow::Result<Access> {
-    let Some(access) = Access::parse(&word) else { bail!("{word} is no access") };
+    let Some(access) = Access::parse(&word) else { bail!("invalid access type {word:?}") };
     Ok(access)
 }
 
 fn presets() -> impl TypedValueParser<Value = Preset> {
     let all = [
-        ("sensor", "the topics below devices/NAME, and its own twin"),
-        ("tasmota", "the default topics of one Tasmota device"),
-        ("shelly", "the default topics of one Shelly device"),
-        ("esphome", "the default topics of one ESPHome device"),
-        ("zigbee2mqtt", "the default topics of Zigbee2MQTT, and Home Assistant discovery"),
-        ("viewer", "read all topics"),
-        ("device", "read and write all topics, and no queue or log"),
-        ("app", "all topics, queues, logs and twins"),
-        ("admin", "all of that, all commands, and the dashboard"),
+        ("sensor", "Topics under devices/NAME, and the device's own twin"),
+        ("tasmota", "Default topics of one Tasmota device"),
+        ("shelly", "Default topics of one Shelly device"),
+        ("esphome", "Default topics of one ESPHome device"),
+        ("zigbee2mqtt", "Default Zigbee2MQTT topics and Home Assistant discovery"),
+        ("viewer", "Read access to all topics"),
+        ("device", "Read and write access to all topics, but not to queues or logs"),
+        ("app", "Access to all topics, queues, logs and twins"),
+        ("admin", "Full access, including management commands and the dashboard"),
     ];
     let names = PossibleValuesParser::new(all.map(|(name, help)| PossibleValue::new(name).help(help)));
     names.try_map(|name| serde_json::from_value::<Preset>(name.into()))
@@ -309,17 +321,20 @@ fn presets() -> impl TypedValueParser<Value = Preset> {
 fn change(target: &Target, request: &impl Command<Answer = AccessChanged>, done: &str) -> anyhow::Result<()> {
     control::show(target, request, |changed| {
         if let Some(warning) = &changed.warning {
-            eprintln!("primer: {warning}");
+            report::warning(warning.clone());
         }
         if !changed.missing.is_empty() {
             let nodes = changed.missing.join(", ");
-            eprintln!(
-                "primer: {nodes} did not confirm the change. A node stores it once it is reachable, has this version, \
-                 and can write to its disk"
+            report::warning(
+                Diagnostic::new(format!("change not confirmed by all nodes (waiting for {nodes})"))
+                    .with_hint("a node applies the change once it is reachable, up to date and able to write to disk"),
             );
         }
         if !changed.is_kept {
-            eprintln!("primer: without --data, the change ends with the broker");
+            report::warning(
+                Diagnostic::new("this change will be lost when the broker stops")
+                    .with_hint("start the broker with `--data DIR` to persist changes"),
+            );
         }
         format!("{done}\n")
     })
@@ -329,13 +344,13 @@ fn users(accounts: &AccountList) -> String {
     let mut text: String = accounts.users.iter().map(|name| format!("{name}\n")).collect();
     text += &remarks(accounts, accounts.users_file.as_deref());
     if accounts.admits_anonymous {
-        text += "Clients without a login are admitted; `primer user require on` ends that.\n";
+        text += "Anonymous clients are allowed. Run `primer user require on` to reject them.\n";
     }
     text
 }
 
 fn rules(accounts: &AccountList) -> String {
-    let mut table = Table::new(&[("WHO", Left), ("ACCESS", Left), ("TOPIC", Left)]);
+    let mut table = Table::new(&[("SUBJECT", Left), ("ACCESS", Left), ("TOPIC", Left)]);
     for rule in &accounts.rules {
         let who = format!("{} {}", rule.who.name(), rule.name.as_deref().unwrap_or_default());
         table.row(vec![who.trim_end().to_owned(), rule.access.name().to_owned(), rule.topic.clone()]);
@@ -343,14 +358,16 @@ fn rules(accounts: &AccountList) -> String {
     let mut text = table.print(None);
     text += &remarks(accounts, accounts.rules_file.as_deref());
     if !accounts.applies_rules {
-        text += "No rule applies yet; `primer acl require on` turns the rules on.\n";
+        text += "ACL rules are not enforced. Run `primer acl require on` to enforce them.\n";
     }
     text
 }
 
 /// Returns the lines about the source of a list, and about the access that the list does not show.
 fn remarks(accounts: &AccountList, file: Option<&str>) -> String {
-    let source = file.map(|file| format!("This node takes them from {file}; see `primer acl import`."));
+    let source = file.map(|file| {
+        format!("This node reads these entries from {file}. Run `primer acl import` to share them with the cluster.")
+    });
     source.iter().chain(&accounts.exceptions).map(|line| format!("{line}\n")).collect()
 }
 

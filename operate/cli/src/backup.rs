@@ -10,30 +10,31 @@ use std::{
 use anyhow::{Context, ensure};
 use clap::Args;
 use flate2::write::MultiGzDecoder;
+use primer_diagnostic::Diagnostic;
 use primer_dump::backup::{EndBackup, ReadBackup, StartBackup, Started};
 use serde::Serialize;
 
 use crate::{
     control::{self, Control, Target},
     dump::{self, INCOMPLETE, to_file},
-    units,
+    report, units,
 };
 
 /// Options of `primer backup`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Backup {
-    /// Include the identity of the node, the secret of its cluster, and the passwords of bridges. Whoever has such a
-    /// backup can take the place of the node.
+    /// Include the node identity, cluster secret and bridge passwords. Anyone with such a backup can impersonate the
+    /// node.
     #[arg(long)]
     with_secrets: bool,
-    /// Read this data directory of a stopped broker, in place of asking a running one.
+    /// Back up the data directory of a stopped broker instead of connecting to a running one.
     #[arg(long = "data", value_name = "DIR")]
     directory: Option<PathBuf>,
-    /// Compress with gzip; implied if the name of FILE ends in .gz.
+    /// Compress with gzip (implied if FILE ends in .gz).
     #[arg(long)]
     compress: bool,
-    /// Output file of JSON lines, such as primer.jsonl.gz; `-` for standard output.
+    /// Output file in JSON Lines format, such as primer.jsonl.gz, or `-` for standard output.
     #[arg(value_name = "FILE", default_value = "-")]
     file: PathBuf,
     #[command(flatten)]
@@ -52,9 +53,17 @@ struct Outcome {
 pub(crate) fn run(Backup { with_secrets, directory, compress, file, target }: &Backup) -> anyhow::Result<ExitCode> {
     let gzip = *compress || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
     let is_verb = ["ls", "list", "show", "create", "rm", "restore"].iter().any(|verb| file.as_os_str() == *verb);
-    ensure!(!is_verb, "`primer backup FILE` has no verbs; a file of this name is ./{}", file.display());
+    ensure!(
+        !is_verb,
+        Diagnostic::new("`primer backup` has no subcommands")
+            .with_hint(format!("to write to a file with that name, use ./{}", file.display()))
+    );
     let is_to_stdout = file == Path::new("-");
-    ensure!(!is_to_stdout || !io::stdout().is_terminal(), "name a file, such as primer.jsonl.gz");
+    ensure!(
+        !is_to_stdout || !io::stdout().is_terminal(),
+        Diagnostic::new("refusing to write a backup to the terminal")
+            .with_hint("specify an output file, for example `primer backup primer.jsonl.gz`")
+    );
     if let Some(directory) = directory {
         return dump::dump(directory, *with_secrets, gzip, file);
     }
@@ -70,24 +79,31 @@ pub(crate) fn run(Backup { with_secrets, directory, compress, file, target }: &B
         Ok(outcome)
     };
     let outcome = if is_to_stdout { write(&mut io::stdout().lock()) } else { to_file(file, write) };
-    let mut outcome = outcome.context("no backup was made")?;
+    let mut outcome = outcome.context("backup failed")?;
     outcome.bytes = file.metadata().map_or(outcome.bytes, |written| written.len());
     // The file is complete, whatever becomes of the connection.
     let _ = control.end();
     if !is_to_stdout {
         control::print(target, &outcome, |Outcome { bytes, nodes, .. }| {
-            format!("{}: {}, with the data of {}\n", file.display(), units::bytes(*bytes), nodes.join(", "))
+            format!("wrote {} ({}) with data from {}\n", file.display(), units::bytes(*bytes), nodes.join(", "))
         })?;
     }
     if !outcome.missing.is_empty() {
-        eprintln!(
-            "primer: the backup lacks {}: not answering, or without --data. Messages without a \
-             copy at another node are not in the file. See `primer cluster status`, and repeat the backup",
-            outcome.missing.join(", ")
+        report::warning(
+            Diagnostic::new(format!(
+                "backup is missing data from {} (unreachable, or running without `--data`)",
+                outcome.missing.join(", ")
+            ))
+            .with_hint(
+                "messages stored only there are not included; check `primer cluster status`, then repeat the backup",
+            ),
         );
     }
     if outcome.left_out > 0 {
-        eprintln!("primer: {} records are damaged, and not in the backup. Check the disk", outcome.left_out);
+        report::warning(
+            Diagnostic::new(format!("skipped {} corrupt records", outcome.left_out))
+                .with_hint("check the disk for errors"),
+        );
     }
     let is_complete = outcome.missing.is_empty() && outcome.left_out == 0;
     Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::from(INCOMPLETE) })
@@ -107,7 +123,7 @@ fn download(control: &mut Control, with_secrets: bool, out: &mut dyn Write) -> a
         if let Err(error) = out.write_all(&data).and_then(|()| out.flush()) {
             // Otherwise the broker ends the backup after a minute.
             let _ = control.call(&EndBackup { backup });
-            return Err(error).context("cannot write");
+            return Err(error).context("failed to write output");
         }
         outcome.bytes += data.len() as u64;
         bar.show(share, outcome.bytes);
@@ -138,7 +154,7 @@ impl Bar {
         let filled = "#".repeat((share * Self::WIDTH as f64) as usize);
         let percent = (share * 100.0) as u8;
         let rate = units::bytes((bytes as f64 / self.begun.elapsed().as_secs_f64().max(0.001)) as u64);
-        eprint!("\r[{filled:-<width$}] {percent:3} %  {}  {rate}/s\x1b[K", units::bytes(bytes), width = Self::WIDTH);
+        eprint!("\r[{filled:-<width$}] {percent:3}%  {}  {rate}/s\x1b[K", units::bytes(bytes), width = Self::WIDTH);
     }
 }
 

@@ -5,38 +5,39 @@ use std::{net::IpAddr, time::Duration};
 use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use primer_broker::bans::BanKind;
+use primer_diagnostic::Diagnostic;
 use primer_registry::commands::{AddBan, EndBan, ListBans};
 
 use crate::{
     control::{self, Target},
     device::show,
-    units,
+    report, units,
 };
 
 /// Commands of `primer ban`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BanCommand {
-    /// List the bans.
+    /// List bans.
     #[command(disable_help_flag = true)]
     Ls(Target),
-    /// Disconnect and refuse a client identifier, a user or a network for a time.
+    /// Temporarily ban a client ID, user or network, and disconnect matching clients.
     Create(Ban),
-    /// End a ban.
+    /// Remove a ban.
     Rm(Banned),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Banned {
-    /// Client identifier, user name or network.
+    /// Client ID, username, IP address or network.
     who: String,
-    /// WHO is a client identifier, although it looks like an address.
+    /// Treat WHO as a client ID, even if it looks like an IP address.
     #[arg(long, conflicts_with_all = ["user", "address"])]
     client: bool,
-    /// WHO is a user name.
+    /// Treat WHO as a username.
     #[arg(long)]
     user: bool,
-    /// WHO is an address, or a network such as 10.1.0.0/16.
+    /// Treat WHO as an IP address, or a network such as 10.1.0.0/16.
     #[arg(long, conflicts_with = "user")]
     address: bool,
     #[command(flatten)]
@@ -49,7 +50,7 @@ pub(crate) struct Ban {
     /// Duration of the ban, such as 10m or 7d.
     #[arg(long = "for", value_name = "TIME", default_value = "1d", value_parser = units::time)]
     duration: Duration,
-    /// Reason, for other operators.
+    /// Reason for the ban, shown in `primer ban ls`.
     #[arg(long)]
     reason: Option<String>,
     #[command(flatten)]
@@ -63,14 +64,17 @@ pub(crate) fn run(command: BanCommand) -> anyhow::Result<()> {
             let request = AddBan { r#as: Some(kind), who: banned.who, reason, seconds: Some(duration.as_secs()) };
             let span = units::span(units::millis(duration));
             if kind == BanKind::ClientId && !banned.target.json {
-                eprintln!("primer: the client can return under another identifier; --user bans its login");
+                report::note(
+                    Diagnostic::new("the client can still reconnect with a different client ID")
+                        .with_hint("use `--user` to ban its username instead"),
+                );
             }
-            control::show(&banned.target, &request, |_| format!("{subject} is banned for {span}\n"))
+            control::show(&banned.target, &request, |_| format!("banned {subject} for {span}\n"))
         }
         BanCommand::Rm(banned) => {
             let (kind, subject) = banned.describe();
             let request = EndBan { r#as: Some(kind), who: banned.who };
-            control::show(&banned.target, &request, |_| format!("{subject} is not banned any more\n"))
+            control::show(&banned.target, &request, |_| format!("unbanned {subject}\n"))
         }
         BanCommand::Ls(target) => control::show(&target, &ListBans {}, |list| show::bans(&list.bans)),
     }
@@ -86,6 +90,6 @@ impl Banned {
             (_, true) => (BanKind::PeerHost, "address"),
             _ => (BanKind::ClientId, "client"),
         };
-        (kind, format!("the {noun} {:?}", self.who))
+        (kind, format!("{noun} {:?}", self.who))
     }
 }

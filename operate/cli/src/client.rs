@@ -15,21 +15,21 @@ use crate::{
 /// Commands of `primer client`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClientCommand {
-    /// List the clients by name, with their rates and their waiting messages.
+    /// List clients with their message rates and backlogs.
     Ls(Ls),
-    /// Show the state of a client, and what keeps messages from it.
+    /// Show a client's state and anything that is blocking delivery to it.
     Show(Named),
-    /// Close the connection of a client. Its session stays.
+    /// Disconnect a client without deleting its session.
     Disconnect(Named),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Ls {
-    /// Show only the clients with this text in their names.
+    /// Only show clients whose ID contains this string.
     #[arg(long, value_name = "TEXT")]
     filter: Option<String>,
-    /// Maximum number of clients, 1 to 1000.
+    /// Maximum number of clients to list (1 to 1000).
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
     count: usize,
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub(crate) struct Ls {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Named {
-    /// Client identifier.
+    /// Client ID.
     client: String,
     #[command(flatten)]
     target: Target,
@@ -50,18 +50,22 @@ pub(crate) fn run(command: ClientCommand) -> anyhow::Result<()> {
         ClientCommand::Ls(Ls { filter, count, scope: NodeScope { node, target } }) => {
             let sort = Some(serde_json::from_value("name".into())?);
             let mut all = control::call(&target, &GetOverview { sort, filter, limit: Some(count), node })?;
-            let more = if all.clients.len() == count { "\nthere may be more: see --count and --filter\n" } else { "" };
+            let more = if all.clients.len() == count {
+                "\nthe list may be truncated; use --count or --filter to see other clients\n"
+            } else {
+                ""
+            };
             all.clients.retain(|client| !client.id.starts_with(COMMAND_LINE_PREFIX));
             let text = format!("{}{more}{}", top_pages::clients(&all), control::missing_nodes(&all.missing));
             control::print(&target, &json!({"clients": all.clients, "missing": all.missing}), |_| text)
         }
         ClientCommand::Show(Named { client, target }) => {
-            let request = AskWhy { client, topic: None };
-            control::show(&target, &request, |answer| why::text(&request.client, None, answer))
+            let request = AskWhy { client, topic: None, publish: None };
+            control::show(&target, &request, |answer| why::text(None, answer))
         }
         ClientCommand::Disconnect(Named { client, target }) => {
             let request = Disconnect { client };
-            control::show(&target, &request, |_| format!("the client {:?} is disconnected\n", request.client))
+            control::show(&target, &request, |_| format!("disconnected client {:?}\n", request.client))
         }
     }
 }

@@ -9,11 +9,13 @@ use primer_broker::{
     commands::cluster::{self, GetStatus, Heals, Invited, Member, Members, Readiness, Rotated},
     readiness::CheckHealth,
 };
+use primer_diagnostic::Diagnostic;
 use serde_json::json;
 
 use crate::{
     confirmation::Destructive,
     control::{self, NodeScope, Target, missing_nodes, show},
+    report,
     table::{Align, Table, plain},
     units,
 };
@@ -21,39 +23,39 @@ use crate::{
 /// Commands of `primer cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
-    /// Begin a cluster with the running broker, and print the line that starts another node. Repeats the line if there
-    /// is a cluster already.
+    /// Create a cluster and print the command for adding a node. If the cluster already exists, only print the command.
     #[command(visible_alias = "invite")]
     Create(Create),
-    /// Show all nodes, how the broker reaches them, and pairs of nodes that do not reach each other. Exits with 3 if a
-    /// node does not answer, or cannot write.
+    /// Show all nodes and the connectivity between them. Exits with status 3 if a node is unreachable or cannot write
+    /// to disk.
     Status(Only),
-    /// Let the running broker join a cluster.
+    /// Join the running broker to an existing cluster.
     Join(Join),
-    /// Give all nodes a new secret, without a stop.
+    /// Rotate the cluster secret without downtime.
     Rotate(Only),
-    /// Drain the broker, let the other nodes forget it, and stop it.
+    /// Drain this node, remove it from the cluster and stop it.
     Leave(Only),
-    /// Remove a lost node for good. The node is refused if it is switched on again.
+    /// Permanently remove a lost node. The node is rejected if it comes back online.
     Forget(Destructive<Forget>),
-    /// Show the zones with their nodes.
+    /// List zones and their nodes.
     Zones(Only),
-    /// Check that a node may be stopped now: other nodes have its sessions and queues. Exits with 1 otherwise.
+    /// Check whether a node is safe to stop, meaning that its sessions and queues are replicated to other nodes. Exits
+    /// with status 1 if not.
     Ready(Ready),
-    /// Hand the clients and the data of the broker to the other nodes, and refuse clients until the next start.
+    /// Move this node's clients and data to other nodes, and reject new connections until it restarts.
     Drain(Only),
-    /// End a `drain` without a restart.
+    /// Cancel a drain and accept connections again.
     Resume(Only),
-    /// Show the reports of the last network partitions, as each node has seen them.
+    /// Show each node's report on recently healed network partitions.
     Heals(NodeScope),
-    /// Make the broker the only voter about logs, because the other voters are gone for good.
+    /// Make this node the only log voter. Use this only if the other voters are permanently lost.
     Promote(Promote),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Promote {
-    /// Accept the loss of the records that only the missing nodes have.
+    /// Confirm that records stored only on the missing nodes will be lost.
     #[arg(long, required = true)]
     accept_loss: bool,
     #[command(flatten)]
@@ -63,7 +65,7 @@ pub(crate) struct Promote {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Create {
-    /// Only print a new secret for the configuration file. Needs no running broker.
+    /// Only generate a secret for the configuration file. Does not require a running broker.
     #[arg(long)]
     offline: bool,
     #[command(flatten)]
@@ -80,14 +82,15 @@ pub(crate) struct Only {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Join {
-    /// Secret and address of the cluster, as `primer cluster create` prints them. A broker that was restored from a
-    /// dump needs none to join the cluster of its configuration.
+    /// Cluster secret and address, as printed by `primer cluster create`. A broker restored from a backup can omit this
+    /// to rejoin its configured cluster.
     #[arg(value_name = "SECRET@HOST")]
     invitation: Option<String>,
-    /// Let a restored broker bring the waiting messages of its dump along. Those that the cluster has had come again.
+    /// Keep the pending messages of a restored broker. Messages that the cluster has already delivered will be
+    /// delivered again.
     #[arg(long)]
     with_messages: bool,
-    /// Bring the broker's users, rules and API keys along. They then count at all nodes.
+    /// Merge this broker's users, ACL rules and API keys into the cluster. They become valid on all nodes.
     #[arg(long)]
     with_accounts: bool,
     #[command(flatten)]
@@ -97,12 +100,13 @@ pub(crate) struct Join {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Forget {
-    /// Name or identifier of the node.
+    /// Node name or ID.
     node: String,
-    /// Let a forgotten node in again, with the messages on its disk. Needs the identifier.
+    /// Allow a removed node to rejoin with its stored messages. Requires the node ID.
     #[arg(long)]
     undo: bool,
-    /// Throw out a node that is connected, such as a stolen one. Messages that only this node has are lost.
+    /// Remove the node even if it is connected, for example because it was stolen. Messages stored only on that node
+    /// are lost.
     #[arg(long, conflicts_with = "undo")]
     force: bool,
     #[command(flatten)]
@@ -112,7 +116,7 @@ pub(crate) struct Forget {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Ready {
-    /// Name or identifier of the node; by default, the broker that the command connects to.
+    /// Node name or ID [default: the node that this command connects to].
     node: Option<String>,
     #[command(flatten)]
     target: Target,
@@ -122,7 +126,8 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
     let mut is_in_trouble = false;
     match cluster {
         Cluster::Create(Create { offline: true, target }) => {
-            let secret = Secret::generate().map_err(|_| anyhow::anyhow!("the system gives no random bytes"))?;
+            let secret = Secret::generate()
+                .map_err(|_| anyhow::anyhow!("failed to get random bytes from the operating system"))?;
             let secret = secret.reveal();
             control::print(&target, &json!({"secret": secret}), |_| {
                 format!("[cluster]\nsecret = {secret:?}\nseeds = [\"HOST-OF-ANOTHER-NODE\"]\n")
@@ -138,40 +143,46 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
         Cluster::Ready(Ready { node, target }) => ready(&target, node),
         Cluster::Drain(Only { target }) => show(&target, &cluster::Drain {}, |left| {
             format!(
-                "the other nodes have all sessions and queues: stop the broker, or run `primer cluster resume`\n{}",
+                "node drained; stop the broker, or run `primer cluster resume` to accept clients again\n{}",
                 only_here(left.only_here)
             )
         }),
         Cluster::Resume(Only { target }) => {
-            show(&target, &cluster::Resume {}, |_| "the broker takes clients\n".to_owned())
+            show(&target, &cluster::Resume {}, |_| "accepting clients again\n".to_owned())
         }
         Cluster::Heals(NodeScope { node, target }) => show(&target, &cluster::ListHeals { node }, heals),
         Cluster::Promote(Promote { accept_loss, target }) => {
             show(&target, &cluster::Promote { accept_loss: Some(accept_loss) }, |_| {
-                "the broker is the only voter, and the logs continue\n".to_owned()
+                "promoted this node to sole voter; logs can resume\n".to_owned()
             })
         }
         Cluster::Zones(Only { target }) => show(&target, &GetStatus {}, zones),
         Cluster::Join(Join { invitation, with_messages, with_accounts, target }) => {
             show(&target, &cluster::Join { join: invitation, with_messages, with_accounts }, |_| {
-                "the broker joins the cluster: `primer cluster status` shows the nodes\n".to_owned()
+                "joining the cluster; run `primer cluster status` to see its nodes\n".to_owned()
             })
         }
         Cluster::Rotate(Only { target }) => show(&target, &cluster::Rotate {}, rotated),
         Cluster::Leave(Only { target }) => {
             if !target.json {
-                eprintln!("Draining for up to a minute. Ctrl-C does not stop that, but `primer cluster resume` does");
+                report::note(
+                    Diagnostic::new("draining this node, which can take up to a minute")
+                        .with_hint("to cancel, run `primer cluster resume`; Ctrl-C does not stop the drain"),
+                );
             }
             show(&target, &cluster::Leave {}, left)
         }
         Cluster::Forget(Destructive { options: Forget { node, undo: true, target, .. }, .. }) => {
-            show(&target, &cluster::Readmit { node }, |_| "the node may be started again\n".to_owned())
+            show(&target, &cluster::Readmit { node }, |_| {
+                "the node is allowed to rejoin and can now be started\n".to_owned()
+            })
         }
         Cluster::Forget(asking) => {
-            let Forget { node, force, target, .. } =
-                asking.confirm(|one| format!("Forget the node {:?}, and the messages that only it has?", one.node))?;
+            let Forget { node, force, target, .. } = asking.confirm(|one| {
+                format!("Remove node {:?}? Messages stored only on that node will be lost.", one.node)
+            })?;
             show(&target, &cluster::Forget { node, force }, |forgotten| {
-                format!("the cluster has forgotten the node {}\n", plain(&forgotten.name))
+                format!("removed node {:?} from the cluster\n", forgotten.name)
             })
         }
     }?;
@@ -179,20 +190,23 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
 }
 
 fn created(Invited { join, is_kept }: &Invited) -> String {
-    const UNKEPT: &str = "\nThis broker keeps nothing on disk, and forgets the cluster when it stops: start it with \
-        the same --join next time.\n";
+    const UNKEPT: &str = "\nThis broker has no data directory, so its cluster membership is lost when it stops. Pass \
+                          the same --join value when you restart it.\n";
     let kept = if *is_kept { "" } else { UNKEPT };
-    format!("Set up each other box with this line. Whoever has it can join:\n\n  primer init --join {join}\n{kept}")
+    format!(
+        "Run this command on each new node. Keep it secret, because anyone who has it can join:\n\n  primer init \
+         --join {join}\n{kept}"
+    )
 }
 
 fn left(cluster::Left { id, was_alone }: &cluster::Left) -> String {
     if *was_alone {
-        return "the cluster has ended, and the broker stops: it starts again alone, with all its data\n".to_owned();
+        return "dissolved the cluster; the broker is stopping and will restart standalone with all its data\n"
+            .to_owned();
     }
     format!(
-        "the other nodes have all sessions, queues and logs. They have forgotten this node, and it stops\n\
-         to bring the box back, run this at another node:\n  \
-         primer cluster forget --undo {id}\n"
+        "moved all sessions, queues and logs to other nodes; this node has left the cluster and is stopping\n\
+         hint: to let it rejoin, run `primer cluster forget --undo {id}` on another node\n"
     )
 }
 
@@ -205,11 +219,13 @@ pub(crate) fn health(Only { target }: &Only) -> anyhow::Result<ExitCode> {
 }
 
 fn rotated(Rotated { invited, absent }: &Rotated) -> String {
-    let mut shown = "The cluster has a new secret. Members with a data directory need no change.\n".to_owned();
-    shown.push_str("A node that starts with an empty disk or from a dump needs the new secret.\n");
+    let mut shown = "Rotated the cluster secret. Nodes with a data directory need no changes.\n".to_owned();
+    shown.push_str("Nodes that start with an empty disk or from a backup need the new secret.\n");
     if !absent.is_empty() {
         let absent = plain(&absent.join(", "));
-        shown.push_str(&format!("These nodes accept the old secret until they reach another member: {absent}\n"));
+        shown.push_str(&format!(
+            "These nodes still accept the old secret until they reconnect to the cluster: {absent}\n"
+        ));
     }
     shown.push_str(&created(invited));
     shown
@@ -220,7 +236,7 @@ fn status(Members { nodes, blocked, voters, are_voters_known }: &Members) -> Str
         ("NODE", Align::Left),
         ("ZONE", Align::Left),
         ("STATE", Align::Left),
-        ("WAITING", Align::Right),
+        ("BACKLOG", Align::Right),
         ("VERSION", Align::Left),
         ("ADDRESSES", Align::Left),
     ]);
@@ -233,26 +249,29 @@ fn status(Members { nodes, blocked, voters, are_voters_known }: &Members) -> Str
     }
     let mut shown = table.print(None);
     if !voters.is_empty() {
-        let rest = if *are_voters_known { "" } else { "; not all nodes know that yet" };
-        shown.push_str(&format!("\nvoters about logs: {}{rest}\n", crate::log::nodes(voters)));
+        let rest = if *are_voters_known { "" } else { " (not yet confirmed by all nodes)" };
+        shown.push_str(&format!("\nlog voters: {}{rest}\n", crate::log::nodes(voters)));
         if voters.iter().filter(|voter| voter.is_up).count() * 2 <= voters.len() {
             shown.push_str(
-                "too few answer: start them, or if their data is gone, `primer cluster promote --accept-loss`\n",
+                "warning: no quorum of voters is reachable\nhint: start the missing voters, or run `primer cluster \
+                 promote --accept-loss` if their data is lost\n",
             );
         }
     }
     for (node, address) in nodes.iter().filter_map(|node| Some((node, node.copy_at.as_ref()?))) {
         shown.push_str(&format!(
-            "\ntwo machines run as {}, the second one at {}:\n",
+            "\nwarning: two machines are running as node {}; the second is at {}\n",
             plain(&node.name),
             plain(address)
         ));
-        shown.push_str("stop the one whose data directory is a copy, and restart the other one if it stays alone\n");
+        shown.push_str(
+            "hint: stop the one with the copied data directory, then restart the other if it remains isolated\n",
+        );
     }
     for pair in blocked {
         let [from, to] = [&pair.from, &pair.to].map(|name| plain(name));
         shown.push_str(&format!(
-            "\n{from} does not reach {to} directly: check the firewall between them, and the cluster port\n"
+            "\nwarning: {from} cannot reach {to} directly\nhint: check that the firewall allows the cluster port\n"
         ));
     }
     shown
@@ -260,18 +279,18 @@ fn status(Members { nodes, blocked, voters, are_voters_known }: &Members) -> Str
 
 fn state(node: &Member) -> String {
     let mut words = vec![match (&*node.state, &node.through, node.heard_ms_ago) {
-        ("connected", Some(through), _) => format!("connected through {through}"),
+        ("connected", Some(through), _) => format!("connected via {through}"),
         ("lost", _, Some(ms)) => format!("lost for {}", units::span(ms)),
         (state, ..) => state.to_owned(),
     }];
     let flags = [
         ("witness", node.is_witness),
-        ("program", node.is_program),
+        ("embedded", node.is_program),
         ("draining", node.is_draining),
         ("rebalancing", node.is_rebalancing),
         ("full", node.is_full),
         ("unwritable", node.is_unwritable),
-        ("unsteady", node.is_unsteady),
+        ("flapping", node.is_unsteady),
         ("slow", node.is_slow),
     ];
     let flags = flags.into_iter().filter(|(_, is_set)| *is_set && node.state != "lost");
@@ -296,27 +315,28 @@ fn zones(members: &Members) -> String {
 fn ready(target: &Target, node: Option<String>) -> anyhow::Result<()> {
     let readiness = control::call(target, &cluster::Ready { node })?;
     control::print(target, &readiness, |Readiness { is_ready, only_here: count, .. }| match is_ready {
-        true => format!("it is safe to stop the broker\n{}", only_here(count.unwrap_or(0))),
+        true => format!("safe to stop the broker\n{}", only_here(count.unwrap_or(0))),
         false => String::new(),
     })?;
-    anyhow::ensure!(readiness.is_ready, "do not stop the broker now: {}", plain(&readiness.objections.join("; ")));
+    anyhow::ensure!(readiness.is_ready, "not safe to stop the broker: {}", plain(&readiness.objections.join("; ")));
     Ok(())
 }
 
 fn only_here(count: usize) -> String {
     match count {
         0 => String::new(),
-        _ => format!("{count} messages in local queues have no copy\n"),
+        _ => format!("{count} messages in local queues are not replicated\n"),
     }
 }
 
 fn heals(Heals { heals, missing }: &Heals) -> String {
     if heals.is_empty() {
-        return format!("no lost node has returned since the start of the broker\n{}", missing_nodes(missing));
+        return format!("no partitions have healed since the broker started\n{}", missing_nodes(missing));
     }
-    let mut columns = vec![("ID", Align::Left), ("NODE", Align::Left), ("OTHER SIDE", Align::Left)];
+    let mut columns = vec![("ID", Align::Left), ("NODE", Align::Left), ("PEERS", Align::Left)];
     columns.extend(
-        ["APART", "MERGED", "UNDER-REPLICATED", "CONFLICTS", "WILLS", "WITHDRAWN"].map(|title| (title, Align::Right)),
+        ["DURATION", "MERGED", "UNDER-REPLICATED", "CONFLICTS", "WILLS", "WITHDRAWN"]
+            .map(|title| (title, Align::Right)),
     );
     let mut table = Table::new(&columns);
     let mut notes = String::new();
@@ -328,10 +348,10 @@ fn heals(Heals { heals, missing }: &Heals) -> String {
         row.extend(counts.map(|count| count.to_string()));
         table.row(row);
         for (queue, count) in &heal.merged_by_queue {
-            notes.push_str(&format!("{id}: {count} messages merged into the queue {}\n", plain(queue)));
+            notes.push_str(&format!("{id}: merged {count} messages into queue {queue:?}\n"));
         }
         for conflict in &heal.changed_on_both_sides {
-            notes.push_str(&format!("{id}: changed on both sides: {}\n", plain(&conflict.to_string())));
+            notes.push_str(&format!("{id}: conflicting change: {}\n", plain(&conflict.to_string())));
         }
     }
     format!("{}{notes}{}", table.print(None), missing_nodes(missing))

@@ -11,14 +11,15 @@ use clap_complete::Shell;
 /// Options of `primer completions`, for example in `source <(primer completions bash)`.
 #[derive(Debug, Args)]
 pub(crate) struct Completions {
-    /// Shell.
+    /// Shell to generate completions for.
     #[arg(value_enum)]
     shell: Shell,
 }
 
 /// Writes `primer.1` and a page for each command.
 pub(crate) fn write_manual(directory: &Path, program: Command) -> anyhow::Result<ExitCode> {
-    clap_mangen::generate_to(program, directory).with_context(|| format!("{}", directory.display()))?;
+    clap_mangen::generate_to(program, directory)
+        .with_context(|| format!("failed to write man pages to {}", directory.display()))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -28,6 +29,6 @@ pub(crate) fn complete(arguments: &Completions, mut program: Command) -> anyhow:
     clap_complete::generate(arguments.shell, &mut program, "primer", &mut script);
     match io::stdout().write_all(&script) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(ExitCode::SUCCESS),
-        result => result.map(|()| ExitCode::SUCCESS).context("cannot write the completions"),
+        result => result.map(|()| ExitCode::SUCCESS).context("failed to write completion script"),
     }
 }

@@ -5,20 +5,21 @@ use std::{collections::BTreeMap, process::ExitCode};
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use primer_config::{Flags, Settings, explain};
+use primer_diagnostic::Diagnostic;
 
 use crate::{config_files, features, machine::ThisMachine, serve::ConfigFlags, system_service};
 
 /// Name of the file that `primer init` writes, and that is read from the working directory by default.
 pub(crate) const FILE: &str = "primer.toml";
 
-/// Commands for a configuration. Options and environment variables apply as in `primer serve`. Without a file,
-/// root gets that of the system service.
+/// Configuration commands. Options and environment variables apply as in `primer serve`. When run as root without a
+/// file, the system service's configuration is used.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Config {
-    /// Check the configuration, and print "ok" and warnings, or all errors with their places. The exit code is 0 or 1.
+    /// Validate the configuration and report all errors and warnings. Exits with status 1 if it is invalid.
     Check(ConfigFlags),
-    /// Show the value, origin, default and allowed values of a key, and whether a reload applies changes. Without a
-    /// key, list all keys that are set.
+    /// Show a setting's value, source, default and allowed values, and whether it can be reloaded. Without KEY, list
+    /// all settings that have been set.
     Explain(Explain),
     /// Print the effective configuration as TOML, without passwords.
     Show(ConfigFlags),
@@ -27,10 +28,10 @@ pub(crate) enum Config {
 /// Options of `primer config explain`.
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// List all keys, including keys with default values.
+    /// List all settings, including those left at their defaults.
     #[arg(long)]
     all: bool,
-    /// Key (`mqtt.max_qos`), its last part (`max_qos`), a table (`mqtt`), or an option of mosquitto
+    /// Full setting name (`mqtt.max_qos`), short name (`max_qos`), section (`mqtt`) or mosquitto option
     /// (`max_inflight_messages`).
     #[arg(value_name = "KEY")]
     key: Option<String>,
@@ -48,7 +49,7 @@ pub(crate) fn run(what: Config) -> anyhow::Result<ExitCode> {
                 None => print!("{}", explain::overview(&settings, all)),
                 Some(name) => match explain::key(&settings, &name) {
                     Some(text) => print!("{text}"),
-                    None => bail!("{name}: {}", explain::unknown(&settings, &name)),
+                    None => bail!(explain::unknown(&settings, &name).context(&name)),
                 },
             }
         }
@@ -87,9 +88,9 @@ pub(crate) fn source(flags: &Flags) -> String {
     match &flags.config {
         Some(file) => file.display().to_string(),
         None if system_service::is_installed() => {
-            format!("the defaults, and not the service's file (`sudo primer config check` reads /etc/primer/{FILE})")
+            format!("built-in defaults (run `sudo primer config check` to check the service's /etc/primer/{FILE})")
         }
-        None => format!("the defaults, because there is no ./{FILE} and no --config"),
+        None => format!("built-in defaults (no ./{FILE} found and no --config specified)"),
     }
 }
 
@@ -98,10 +99,14 @@ pub(crate) fn load(flags: &Flags) -> anyhow::Result<Settings> {
     let mut environment = BTreeMap::new();
     for (name, value) in std::env::vars_os() {
         let Some(name) = name.to_str().filter(|name| name.starts_with("PRIMER_")) else { continue };
-        let Ok(value) = value.into_string() else { bail!("{name}: the value is not valid UTF-8") };
+        let Ok(value) = value.into_string() else { bail!("environment variable {name} is not valid UTF-8") };
         environment.insert(name.to_owned(), value);
     }
-    let settings = primer_config::load(flags, &environment, &ThisMachine)?;
+    let settings = primer_config::load(flags, &environment, &ThisMachine).map_err(|faults| match &faults.0[..] {
+        // Several problems are listed with their hints between them; a single hint gets its own field.
+        [problem] => anyhow::Error::new(Diagnostic::from(problem)),
+        _ => faults.into(),
+    })?;
     features::check(&settings)?;
     Ok(settings)
 }

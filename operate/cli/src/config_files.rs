@@ -17,30 +17,31 @@ use primer_broker::{
     },
 };
 use primer_config::Settings;
+use primer_diagnostic::Diagnostic;
 use rustix::fs::{Access, access};
 
-use crate::{bridge, serve};
+use crate::{bridge, report, serve};
 
 /// Returns all faults, each as a line.
 pub(crate) fn faults(settings: &Settings) -> Vec<String> {
+    let describe = |error| report::inline(report::diagnose(&error));
     let mut faults = Vec::new();
     let mut seen = BTreeSet::new();
     for listener in settings.broker.listeners.iter().filter(|listener| seen.insert(&listener.name)) {
         let alpn = if listener.websocket.is_some() { ALPN_HTTP } else { ALPN_MQTT };
         if let Some(Err(error)) = listener.tls.as_ref().map(|tls| Tls::load(tls, alpn)) {
-            faults.push(format!("listener {}: {error}", listener.name));
+            faults.push(report::inline(Diagnostic::from(error).context(format!("listener {:?}", listener.name))));
         }
     }
     if let Err(error) = serve::guard(&settings.access, &primer_login::HookMemory::default()) {
-        faults.push(format!("{error:#}"));
+        faults.push(describe(error));
     }
-    faults.extend(serve::authority(settings).err().map(|error| format!("{error:#}")));
+    faults.extend(serve::authority(settings).err().map(describe));
     #[cfg(feature = "http")]
     if settings.http.bind.is_some() {
-        faults.extend(
-            settings.http.tls.iter().filter_map(|tls| Some(format!("http: {}", Tls::load(tls, ALPN_HTTP).err()?))),
-        );
-        faults.extend(serve::http::policy(settings, settings).err().map(|error| format!("{error:#}")));
+        let tls = settings.http.tls.as_ref().and_then(|tls| Tls::load(tls, ALPN_HTTP).err());
+        faults.extend(tls.map(|error| report::inline(Diagnostic::from(error).context("http"))));
+        faults.extend(serve::http::policy(settings, settings).err().map(describe));
     }
     faults.extend(bridge::files::faults(settings));
     let data = settings.broker.data.as_ref();
@@ -57,7 +58,7 @@ pub(crate) fn absent_addresses(settings: &Settings) -> Vec<String> {
     };
     let absent = settings.broker.listeners.iter().filter_map(|listener| match &listener.bind {
         Bind::Tcp(address) if is_absent(address) => Some(format!(
-            "listener {}: {} is no address of this machine now (see `ip address`); the broker listens there once it is",
+            "listener {:?}: address {} is not assigned to this machine; the listener will start once it is",
             listener.name,
             address.ip()
         )),
@@ -70,16 +71,18 @@ pub(crate) fn absent_addresses(settings: &Settings) -> Vec<String> {
 fn fault_of_directory(directory: &Path) -> Option<String> {
     let shown = directory.display();
     match fs::metadata(directory) {
-        Ok(there) if !there.is_dir() => return Some(format!("data directory {shown}: not a directory")),
+        Ok(there) if !there.is_dir() => return Some(format!("data directory {shown} is not a directory")),
         Ok(_) => {}
         Err(_) => {
             // The broker creates the directory at the start, within the existing part of its path.
             let above = directory.ancestors().skip(1).find(|above| above.as_os_str().is_empty() || above.exists());
             let above = above.filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
             let may = above.is_dir() && access(above, Access::WRITE_OK | Access::EXEC_OK).is_ok();
-            return (!may).then(|| format!("data directory {shown}: cannot be created in {}", above.display()));
+            return (!may).then(|| {
+                format!("cannot create data directory {shown}: {} is not a writable directory", above.display())
+            });
         }
     }
     let may = access(directory, Access::WRITE_OK | Access::READ_OK | Access::EXEC_OK).is_ok();
-    (!may).then(|| format!("data directory {shown}: this user has no read and write permission"))
+    (!may).then(|| format!("data directory {shown} must be readable and writable by the current user"))
 }

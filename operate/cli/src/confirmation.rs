@@ -8,7 +8,7 @@ use clap::Args;
 /// Options of a command that destroys data, with `--yes` added.
 #[derive(Debug, Args)]
 pub(crate) struct Destructive<T: Args> {
-    /// Do not ask before data is deleted. Without a terminal, the command never asks.
+    /// Skip the confirmation prompt. There is no prompt when not running in a terminal.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -22,7 +22,7 @@ impl<T: Args> Destructive<T> {
             eprint!("{} [y/N] ", question(&self.options));
             let mut answer = String::new();
             stdin().read_line(&mut answer)?;
-            ensure!(matches!(&*answer.trim().to_lowercase(), "y" | "yes"), "nothing was changed");
+            ensure!(matches!(&*answer.trim().to_lowercase(), "y" | "yes"), "aborted; nothing was changed");
         }
         Ok(self.options)
     }

@@ -11,49 +11,51 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use clap::{ArgAction, Args, Subcommand};
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
     atomic_write,
     control::{Connection, write},
+    report,
     table::{Align::Left, Table, plain},
 };
 
 /// Commands of `primer context`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
-    /// List the contexts.
+    /// List contexts.
     Ls(Output),
-    /// Show a context without its password.
+    /// Show a context, with its password hidden.
     Show {
-        /// Name of the context [default: the current one].
+        /// Context name [default: the current context].
         name: Option<String>,
         #[command(flatten)]
         output: Output,
     },
-    /// Save an address and a login. The first context becomes the current one.
+    /// Save a broker address and credentials. The first context you create becomes the current context.
     Create(Define),
-    /// Change the given options of a context.
+    /// Update a context. Options that you omit are left unchanged.
     Update(Define),
     /// Delete a context.
     Rm(Named),
-    /// Make a context the current one.
+    /// Set the current context.
     Use(Named),
-    /// Make no context the current one, so that commands go to the broker at this machine.
+    /// Clear the current context, so that commands connect to the local broker.
     Unset(Output),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Output {
-    /// Print one JSON value instead of text.
+    /// Print JSON instead of text.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Named {
-    /// Name of the context.
+    /// Context name.
     name: String,
     #[command(flatten)]
     output: Output,
@@ -88,11 +90,14 @@ impl Contexts {
             |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied);
         let text = match fs::read_to_string(&path) {
             Err(error) if is_absent(error.kind()) => return Ok(Self::default()),
-            read => read.with_context(|| format!("cannot read {}", path.display()))?,
+            read => read.with_context(|| format!("failed to read {}", path.display()))?,
         };
         // The error as a whole would show the line, which may have a password.
-        toml::from_str(&text)
-            .map_err(|error| anyhow::anyhow!("{}: {}; mend or delete it", path.display(), error.message()))
+        toml::from_str(&text).map_err(|error| {
+            Diagnostic::new(format!("failed to parse {}: {}", path.display(), error.message()))
+                .with_hint("fix or delete the file")
+                .into()
+        })
     }
 
     /// Adds a context, makes it the current one, and writes the file. Returns its name, which has a number if `base`
@@ -112,12 +117,14 @@ impl Contexts {
     }
 
     pub(crate) fn get(&self, name: &str) -> anyhow::Result<&Connection> {
-        self.contexts.get(name).with_context(|| format!("there is no context {name:?}: see `primer context ls`"))
+        self.contexts.get(name).with_context(|| {
+            Diagnostic::new(format!("context {name:?} not found")).with_hint("run `primer context ls` to list contexts")
+        })
     }
 
     fn save(&self) -> anyhow::Result<()> {
-        let path = path().context("contexts need the variable HOME or XDG_CONFIG_HOME")?;
-        let cannot = || format!("cannot write {}", path.display());
+        let path = path().context("cannot save contexts: neither HOME nor XDG_CONFIG_HOME is set")?;
+        let cannot = || format!("failed to write {}", path.display());
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name("")).with_context(cannot)?;
         atomic_write::replace_private(&path, toml::to_string(self)?.as_bytes()).with_context(cannot)
     }
@@ -134,7 +141,8 @@ impl Contexts {
 
     fn table(&self) -> String {
         if self.contexts.is_empty() {
-            return "no contexts yet: run `primer context create NAME -h HOST -u USER -P PASSWORD`\n".to_owned();
+            return "no contexts found; create one with `primer context create NAME -h HOST -u USER -P PASSWORD`\n"
+                .to_owned();
         }
         let mut table = Table::new(&[("CURRENT", Left), ("NAME", Left), ("BROKER", Left), ("USER", Left)]);
         for (name, connection) in &self.contexts {
@@ -146,9 +154,11 @@ impl Contexts {
     }
 }
 
-/// Returns the beginning of an error about a connection. The user may have forgotten that a context is in use.
-pub(crate) fn blame(context: &str) -> String {
-    format!("cannot connect with the context {context:?} (`primer context unset` stops using it)")
+/// Names the context in a connection error. The user may have forgotten that a context is in use.
+pub(crate) fn blame(context: &str, error: anyhow::Error) -> anyhow::Error {
+    const UNSET: &str = "to stop using this context, run `primer context unset`";
+    let hint = report::diagnose(&error).hint.map_or_else(|| UNSET.to_owned(), |hint| format!("{hint}; {UNSET}"));
+    error.context(Diagnostic::new(format!("failed to connect using context {context:?}")).with_hint(hint))
 }
 
 fn path() -> Option<PathBuf> {
@@ -170,40 +180,41 @@ pub(crate) fn run(command: ContextCommand) -> anyhow::Result<()> {
             return output.print(&json!({ "contexts": described }), &all.table());
         }
         ContextCommand::Show { name, output } => {
-            let Some(name) = name.as_deref().or(all.current()) else { bail!("no context is the current one") };
+            let Some(name) = name.as_deref().or(all.current()) else { bail!("no current context is set") };
             let described = all.described(name)?;
             return output.print(&described, &toml::to_string(&described)?);
         }
         ContextCommand::Create(Define { named: Named { name, output }, connection, .. }) => {
             ensure!(
                 !all.contexts.contains_key(&name),
-                "the context {name:?} exists: `primer context update` changes it"
+                Diagnostic::new(format!("context {name:?} already exists"))
+                    .with_hint(format!("use `primer context update {name}` to change it"))
             );
             if all.contexts.is_empty() {
                 all.current = Some(name.clone());
             }
             all.contexts.insert(name.clone(), with_absolute_paths(connection)?.marked_if_local());
-            (output, format!("the context {name:?} is saved"))
+            (output, format!("created context {name:?}"))
         }
         ContextCommand::Update(Define { named: Named { name, output }, connection, .. }) => {
             let changed = with_absolute_paths(connection)?.or(all.get(&name)?);
             all.contexts.insert(name.clone(), changed);
-            (output, format!("the context {name:?} is changed"))
+            (output, format!("updated context {name:?}"))
         }
         ContextCommand::Rm(Named { name, output }) => {
             all.get(&name)?;
             all.contexts.remove(&name);
             all.current.take_if(|current| *current == name);
-            (output, format!("the context {name:?} is gone"))
+            (output, format!("deleted context {name:?}"))
         }
         ContextCommand::Use(Named { name, output }) => {
             let place = all.get(&name)?.server().place();
             all.current = Some(name);
-            (output, format!("commands go to {place}"))
+            (output, format!("commands now connect to {place}"))
         }
         ContextCommand::Unset(output) => {
             all.current = None;
-            (output, "commands go to the broker at this machine".to_owned())
+            (output, "commands now connect to the local broker".to_owned())
         }
     };
     all.save()?;

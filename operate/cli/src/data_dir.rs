@@ -13,13 +13,13 @@ use primer_broker::{
 };
 use primer_core::quantity::size;
 
-use crate::machine::ThisMachine;
+use crate::{machine::ThisMachine, report};
 
 pub(crate) fn budget(text: &str) -> Result<u64, String> {
     let least = storage::BUDGET_BYTES_MIN;
     size(text).and_then(|bytes| {
         if bytes < least {
-            Err(format!("`{text}` is too little: the minimum is {}M", least.div_ceil(1 << 20)))
+            Err(format!("must be a size of at least {}M, got {text:?}", least.div_ceil(1 << 20)))
         } else {
             Ok(bytes)
         }
@@ -39,7 +39,7 @@ pub(crate) fn leave_to_owner(directory: &Path) {
         if entry.metadata().is_ok_and(|file| file.uid() != folder.uid())
             && let Err(error) = lchown(entry.path(), Some(folder.uid()), Some(folder.gid()))
         {
-            eprintln!("primer: {}: cannot change the owner to that of the directory: {error}", entry.path().display());
+            report::warning(format!("failed to change owner of {}: {error}", entry.path().display()));
         }
     }
 }
@@ -48,25 +48,25 @@ pub(crate) fn leave_to_owner(directory: &Path) {
 pub(crate) fn tell(data: &DataOptions, report: &Report, took: Duration) {
     let DataOptions { directory, store, .. } = data;
     tracing::info!(
-        "Persistent sessions, retained and delayed messages are stored in {}, up to {} MiB (--disk-limit)",
-        directory.display(),
-        store.budget_bytes >> 20
+        path = %directory.display(),
+        messages = report.messages,
+        unclean_shutdown = report.was_unclean,
+        disk_limit_mib = store.budget_bytes >> 20,
+        elapsed = ?took,
+        "opened message store"
     );
-    let how = if report.was_unclean { " after an unclean stop" } else { "" };
-    tracing::info!("Opened the store{how} in {} ms; stored messages: {}", took.as_millis(), report.messages);
     for file in &report.set_aside {
         tracing::error!(
-            "{} is damaged ({}) and was set aside; {} records were recovered. The lost records may include \
-             acknowledged messages",
-            file.file,
-            file.why,
-            file.rows
+            path = %file.file,
+            error = %file.why,
+            recovered_records = file.rows,
+            "corrupt store file set aside; acknowledged messages may have been lost"
         );
     }
     for file in &report.missing {
-        tracing::error!("{file} is missing, and not removed by the broker. Acknowledged messages may be lost");
+        tracing::error!(path = %file, "store file is missing; acknowledged messages may have been lost");
     }
     if report.damaged > 0 {
-        tracing::error!("{} damaged records were skipped", report.damaged);
+        tracing::error!(count = report.damaged, "skipped corrupt records");
     }
 }

@@ -12,9 +12,13 @@ use std::{
 use anyhow::Context;
 use clap::Args;
 use primer_broker::storage;
+use primer_diagnostic::Diagnostic;
 use primer_dump::{Dumped, Packed, Progress, Restored, Secrets, Source};
 
-use crate::data_dir::{budget, budget_bytes, leave_to_owner};
+use crate::{
+    data_dir::{budget, budget_bytes, leave_to_owner},
+    report,
+};
 
 /// Exit code of a dump or a backup that lacks damaged parts of the store, or nodes.
 pub(crate) const INCOMPLETE: u8 = 2;
@@ -22,24 +26,23 @@ pub(crate) const INCOMPLETE: u8 = 2;
 /// Options of `primer restore`.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
-    /// Data directory; created if missing.
+    /// Data directory to restore into. Created if it does not exist.
     #[arg(long = "data", value_name = "DIR", env = "PRIMER_DATA")]
     directory: PathBuf,
-    /// Merge the dump into an existing data directory. The dump replaces sessions with the same client identifier
-    /// (including their messages), retained messages on the same topic, tables with the same name (the scripts and the
-    /// state of mapping rules), and the rows about the same devices. Messages of queues with the same name are
-    /// appended.
+    /// Merge the backup into an existing data directory. Entries in the backup replace existing sessions (including
+    /// their messages), retained messages, rule scripts, rule state and device records with the same name. Messages are
+    /// appended to existing queues.
     #[arg(long)]
     merge: bool,
-    /// Let the broker connect to its cluster and to the remotes of its bridges at its start. Otherwise it waits for
-    /// `primer cluster join` or `primer bridge resume`, because the original may still be running.
+    /// Connect to the cluster and to bridge remotes on startup. By default, the restored broker waits for `primer
+    /// cluster join` or `primer bridge resume`, in case the original broker is still running.
     #[arg(long)]
     connect: bool,
-    /// Maximum size of the data directory [default: 4G, or half of the free space if that is less]. Existing files in
-    /// the directory count as free space.
+    /// Maximum size of the data directory [default: 4G or half of the free space, whichever is smaller]. Existing files
+    /// in the directory count as free space.
     #[arg(long, value_parser = budget, env = "PRIMER_DISK_LIMIT")]
     disk_limit: Option<u64>,
-    /// Backup or dump, compressed or not; `-` for standard input.
+    /// Backup file, optionally gzip-compressed, or `-` for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -48,13 +51,13 @@ pub(crate) struct Restore {
 pub(crate) fn dump(directory: &Path, with_secrets: bool, gzip: bool, file: &Path) -> anyhow::Result<ExitCode> {
     let secrets = if with_secrets { Secrets::Included } else { Secrets::LeftOut(primer_bridge::entry_without_secrets) };
     let mut reading = primer_dump::open(directory)?;
-    let mut shown = Shown::new("dumped");
+    let mut shown = Shown::new("backed up");
     let mut write = |out: &mut dyn Write| -> anyhow::Result<Dumped> {
         let mut out = Packed::new(out, gzip);
         let program = env!("CARGO_PKG_VERSION");
         let dumped =
             primer_dump::dump(directory, &mut reading, program, secrets, &mut out, &mut |done| shown.show(done))?;
-        out.finish().and_then(Write::flush).context("cannot write the dump")?;
+        out.finish().and_then(Write::flush).context("failed to write backup")?;
         Ok(dumped)
     };
     let dumped = if file == Path::new("-") { write(&mut io::stdout())? } else { to_file(file, write)? };
@@ -76,7 +79,7 @@ pub(crate) fn to_file<T>(file: &Path, write: impl FnOnce(&mut dyn Write) -> anyh
     let mut name = file.as_os_str().to_owned();
     name.push(".part");
     let part = PathBuf::from(name);
-    let cannot = || format!("cannot write {}", file.display());
+    let cannot = || format!("failed to write {}", file.display());
     let mut out = begin(&part).with_context(cannot)?;
     let written = write(&mut out).and_then(|written| {
         out.sync_all().and_then(|()| std::fs::rename(&part, file)).with_context(cannot)?;
@@ -95,10 +98,12 @@ fn judge(dumped: &Dumped) -> ExitCode {
     if dumped.left_out == 0 && dumped.files_damaged == 0 {
         return ExitCode::SUCCESS;
     }
-    eprintln!(
-        "primer: the store is damaged: {} files and {} records are unreadable and not in the dump; run `primer \
-         store check` for details",
-        dumped.files_damaged, dumped.left_out
+    report::warning(
+        Diagnostic::new(format!(
+            "store is corrupt; skipped {} unreadable files and {} unreadable records",
+            dumped.files_damaged, dumped.left_out
+        ))
+        .with_hint("run `primer store check --data DIR` for details"),
     );
     ExitCode::from(INCOMPLETE)
 }
@@ -120,10 +125,13 @@ pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
     let mut shown = Shown::new("restored");
     let restored = primer_dump::restore(what, source, &mut |done| shown.show(done));
     leave_to_owner(&directory);
-    let restored = restored.with_context(|| format!("{}: nothing was restored", file.display()))?;
+    let restored = restored.with_context(|| format!("nothing was restored from {}", file.display()))?;
     shown.end(&restored.progress);
     if shown.is_terminal && !connect {
-        eprintln!("the broker will stay alone until `primer cluster join`, or `primer bridge resume NAME`");
+        report::note(
+            Diagnostic::new("the restored broker will not connect to its cluster or bridges automatically")
+                .with_hint("once it is running, run `primer cluster join` or `primer bridge resume NAME`"),
+        );
     }
     if shown.is_terminal && merge {
         let Restored { sessions_kept, queues_kept, tables_kept, rows_kept, messages_kept, .. } = restored;
@@ -139,10 +147,13 @@ pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
     }
     if !restored.missing_nodes.is_empty() {
         let nodes = restored.missing_nodes.join(", ");
-        eprintln!("primer: the backup was made without {nodes}; messages that had no copy elsewhere are not here");
+        report::warning(format!("backup has no data from {nodes}; messages stored only there were not restored"));
     }
     if restored.left_out > 0 {
-        eprintln!("primer: {} records were damaged in the source store, and are not here", restored.left_out);
+        report::warning(format!(
+            "backup is missing {} records that were corrupt in the original store",
+            restored.left_out
+        ));
     }
     Ok(ExitCode::SUCCESS)
 }

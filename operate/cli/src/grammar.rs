@@ -1,5 +1,5 @@
 //! The grammar that all commands share: `primer NOUN VERB NAME`, with the verbs `ls`, `show`, `create`, `update` and
-//! `rm`. This module also has the page of `primer --help`, and the advice for names that have changed.
+//! `rm`. This module also has the page of `primer --help`, and suggestions for commonly guessed names.
 
 use std::fmt::Write;
 
@@ -8,23 +8,23 @@ use clap::{
     error::{ContextKind, ErrorKind},
 };
 use primer_config::schema::sections;
-use primer_core::renamed_settings;
+use primer_diagnostic::Diagnostic;
 
 /// Headings of `primer --help`, each with its commands.
 const CHAPTERS: [(&str, &[&str]); 6] = [
     ("Run a broker", &["serve", "init", "demo", "config", "reload", "import"]),
     ("Send and receive", &["pub", "sub", "rr"]),
     ("Manage", &["queue", "log", "bridge", "rule", "client", "device", "cluster"]),
-    ("Control access", &["user", "acl", "key", "ban", "context"]),
-    ("Watch", &["status", "top", "dashboard", "why", "trace", "audit", "health", "log-level"]),
-    ("Maintain", &["backup", "restore", "store", "completions"]),
+    ("Access control", &["user", "acl", "key", "ban", "context"]),
+    ("Monitor", &["status", "top", "dashboard", "why", "trace", "audit", "health", "log-level"]),
+    ("Maintenance", &["backup", "restore", "store", "completions"]),
 ];
 
-/// Verbs that every noun also takes as a whole word.
-const LONG_VERBS: [(&str, &str); 2] = [("ls", "list"), ("rm", "delete")];
+/// Aliases that every noun accepts for its verbs.
+const LONG_VERBS: [(&str, &[&str]); 2] = [("ls", &["list"]), ("rm", &["delete", "remove"])];
 
-/// Last words of former commands and of likely guesses, with the words that replace them. The first match counts.
-const FORMER_COMMANDS: &[(&str, &str)] = &[
+/// Last words of commands that people are likely to guess, with the words that replace them. The first match wins.
+const GUESSED_COMMANDS: &[(&str, &str)] = &[
     ("log put", "log append"),
     ("log get", "log read"),
     ("queue append", "queue put"),
@@ -33,39 +33,23 @@ const FORMER_COMMANDS: &[(&str, &str)] = &[
     ("rule update", "rule apply FILE"),
     ("cluster show", "cluster status"),
     ("cluster ls", "cluster status"),
-    ("primer rules", "primer rule"),
-    ("primer dump", "primer backup --data DIR"),
-    ("primer passwd", "primer user create|passwd|rm|hash --file FILE"),
-    ("device bans", "ban ls"),
-    ("device ban", "ban create"),
-    ("device unban", "ban rm"),
-    ("log reset", "log group reset"),
-    ("groups", "group ls"),
+    ("cluster list", "cluster status"),
     ("add", "create"),
     ("info", "show"),
-    ("remove", "rm"),
     ("edit", "update"),
 ];
 
-/// Former options, with their present names.
-const FORMER_OPTIONS: [(&str, &str); 7] = [
-    ("calls", "--count"),
-    ("cases", "--count"),
-    ("limit", "--count"),
-    ("max", "--count"),
-    ("cluster_network", "--set cluster.network=VALUE"),
-    ("no_retain", "--set mqtt.retain_available=false"),
-    ("definition", "an option for each setting"),
-];
+/// Likely guesses for `--count`.
+const GUESSES_FOR_COUNT: [&str; 2] = ["limit", "max"];
 
 /// Options of one noun that people guess for another: the noun, the guess, and the right words.
 const GUESSED_OPTIONS: &[(&str, &str, &str)] = &[
-    ("log", "ttl", "--max-age"),
-    ("queue", "max_age", "--ttl"),
-    ("bridge", "max_age", "--ttl"),
-    ("bridge", "remote", "the URL after the name"),
-    ("bridge", "url", "the URL after the name"),
-    ("ban", "ttl", "--for"),
+    ("log", "ttl", "use `--max-age`"),
+    ("queue", "max_age", "use `--ttl`"),
+    ("bridge", "max_age", "use `--ttl`"),
+    ("bridge", "remote", "pass the URL as an argument after the bridge name"),
+    ("bridge", "url", "pass the URL as an argument after the bridge name"),
+    ("ban", "ttl", "use `--for`"),
 ];
 
 /// Completes the description of the program with the long verbs and the page of `--help`.
@@ -78,44 +62,53 @@ pub(crate) fn complete(program: Command) -> Command {
             let _ = writeln!(page, "  {:<12} {about}", command.get_name());
         }
     }
-    page.push_str("\nMost nouns have the verbs ls, show, create, update and rm: `primer queue ls`.");
-    page.push_str("\n`primer COMMAND --help` explains a command.{after-help}");
+    page.push_str("\nMost resources support ls, show, create, update and rm, for example `primer queue ls`.");
+    page.push_str("\nRun `primer COMMAND --help` for more information on a command.{after-help}");
     with_long_verbs(program).help_template(page)
 }
 
 fn with_long_verbs(command: Command) -> Command {
     let long = LONG_VERBS.into_iter().find(|(short, _)| command.get_name() == *short);
-    command.visible_aliases(long.map(|(_, long)| long)).mut_subcommands(with_long_verbs)
+    command
+        .visible_aliases(long.into_iter().flat_map(|(_, long)| long.iter().copied()))
+        .mut_subcommands(with_long_verbs)
 }
 
-/// Returns what to write in place of a command or an option that clap does not know. `words` follow `primer`.
-pub(crate) fn advice(words: &[String], error: &clap::Error) -> Option<String> {
+/// Returns an error with a suggestion for an unknown command or option, if there is one. `words` follow `primer`.
+pub(crate) fn advice(words: &[String], error: &clap::Error) -> Option<Diagnostic> {
+    let program = crate::program();
+    let command = words.iter().fold(&program, |command, word| command.find_subcommand(word).unwrap_or(command));
     match error.kind() {
         ErrorKind::InvalidSubcommand => {
             let unknown = error.get(ContextKind::InvalidSubcommand)?.to_string();
-            let given = format!("primer {}", words[..=words.iter().position(|word| *word == unknown)?].join(" "));
-            let replaced = |(old, new): (&str, &str)| Some(format!("{}{new}", given.strip_suffix(old)?));
-            let meant = FORMER_COMMANDS.iter().copied().find_map(replaced)?;
-            Some(format!("there is no `{given}`: write `{meant}`"))
+            let parent = words[..words.iter().position(|word| *word == unknown)?].join(" ");
+            let given = format!("primer {parent} {unknown}");
+            let replaced = |(guess, right): (&str, &str)| {
+                Some(format!("{} {right}", given.strip_suffix(guess)?.strip_suffix(' ')?))
+            };
+            let meant = GUESSED_COMMANDS.iter().copied().find_map(replaced)?;
+            // Not every noun has every verb.
+            command.find_subcommand(meant.trim_end_matches(" FILE").rsplit(' ').next()?)?;
+            Some(Diagnostic::new(format!("unknown command `{given}`")).with_hint(format!("use `{meant}`")))
         }
         ErrorKind::UnknownArgument => {
             let unknown = error.get(ContextKind::InvalidArg)?.to_string();
             let name = unknown.strip_prefix("--")?.replace('-', "_");
             let noun = words.first()?.as_str();
-            if let Some((.., meant)) = GUESSED_OPTIONS.iter().find(|(of, guess, _)| *of == noun && *guess == name) {
-                return Some(format!("there is no option {unknown}: write {meant}"));
-            }
-            if noun == "bridge" && crate::bridge::OF_REMOTE.contains(&&*name) {
-                return Some(format!("there is no option {unknown}: write --remote-{}", name.replace('_', "-")));
-            }
-            let takes_keys = matches!(noun, "serve" | "config");
-            let former = FORMER_OPTIONS.into_iter().find(|(old, _)| *old == name).map(|(_, new)| new.to_owned());
-            let present = renamed_settings::setting(&name);
-            let meant = match takes_keys {
-                true => key_of_option(present.unwrap_or(&name)).map(|key| format!("--set {key}=VALUE")),
-                false => present.map(|new| format!("--{}", new.replace('_', "-"))),
-            };
-            Some(format!("there is no option {unknown}: write {}", meant.or(former)?))
+            let has_count = command.get_arguments().any(|option| option.get_long() == Some("count"));
+            let hint =
+                if let Some((.., hint)) = GUESSED_OPTIONS.iter().find(|(of, guess, _)| *of == noun && *guess == name) {
+                    (*hint).to_owned()
+                } else if noun == "bridge" && crate::bridge::OF_REMOTE.contains(&&*name) {
+                    format!("use `--remote-{}`", name.replace('_', "-"))
+                } else if has_count && GUESSES_FOR_COUNT.contains(&&*name) {
+                    "use `--count`".to_owned()
+                } else if matches!(noun, "serve" | "config") {
+                    format!("use `--set {}=VALUE`", key_of_option(&name)?)
+                } else {
+                    return None;
+                };
+            Some(Diagnostic::new(format!("unknown option `{unknown}`")).with_hint(hint))
         }
         _ => None,
     }
@@ -160,23 +153,49 @@ mod tests {
     }
 
     #[test]
-    fn a_former_name_gets_the_present_one() {
+    fn ls_and_rm_accept_long_aliases_everywhere() {
+        let program = crate::program();
+        let mut checked = 0;
+        for noun in all_commands(&program) {
+            for (alias, verb) in [("list", "ls"), ("delete", "rm"), ("remove", "rm")] {
+                if noun.find_subcommand(verb).is_some() {
+                    assert_eq!(noun.find_subcommand(alias).map(Command::get_name), Some(verb), "{noun} {alias}");
+                    checked += 1;
+                }
+            }
+        }
+        assert!(checked >= 30, "only {checked} aliases were checked");
+        let matches = program.try_get_matches_from(["primer", "queue", "group", "remove", "jobs", "g"]).unwrap();
+        let group = matches.subcommand_matches("queue").unwrap().subcommand_matches("group").unwrap();
+        assert_eq!(group.subcommand_name(), Some("rm"));
+    }
+
+    fn suggestion(line: &str) -> Option<String> {
+        let words = Vec::from_iter(line.split(' ').map(str::to_owned));
+        let error = crate::program().no_binary_name(true).try_get_matches_from(&words).unwrap_err();
+        advice(&words, &error)?.hint
+    }
+
+    #[test]
+    fn suggestion_is_omitted_if_it_would_not_parse() {
+        for line in ["add", "key info", "cluster edit", "queue ls --limit 5"] {
+            assert_eq!(suggestion(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn likely_guess_gets_suggestion() {
         for (line, meant) in [
             ("queue info jobs", "`primer queue show`"),
             ("log put t x", "`primer log append`"),
-            ("log create t --ttl 7d", "--max-age"),
-            ("bridge create b --client-id x", "--remote-client-id"),
-            ("rules ls", "`primer rule`"),
+            ("log create t --ttl 7d", "`--max-age`"),
+            ("bridge create b --client-id x", "`--remote-client-id`"),
+            ("cluster ls", "`primer cluster status`"),
             ("device claim add", "`primer device claim create`"),
-            ("device unban pump", "`primer ban rm`"),
-            ("queue create jobs --short wait", "--under-replicated"),
-            ("log read t --max 5", "--count"),
-            ("serve --sys-interval 1", "--set sys.interval=VALUE"),
-            ("serve --short wait", "--set cluster.under_replicated=VALUE"),
+            ("log read t --max 5", "`--count`"),
+            ("serve --sys-interval 1", "`--set sys.interval=VALUE`"),
         ] {
-            let words = Vec::from_iter(line.split(' ').map(str::to_owned));
-            let error = crate::program().no_binary_name(true).try_get_matches_from(&words).unwrap_err();
-            assert!(advice(&words, &error).is_some_and(|advice| advice.ends_with(meant)), "{line}: {error}");
+            assert_eq!(suggestion(line), Some(format!("use {meant}")), "{line}");
         }
     }
 }

@@ -13,9 +13,11 @@ use primer_admin::{
     Role,
     commands::{CreateKey, CreateLink, DeleteKey, Link, ListKeys},
 };
+use primer_diagnostic::Diagnostic;
 
 use crate::{
     control::{self, Target},
+    report,
     table::{Align::Left, Table},
 };
 
@@ -25,10 +27,10 @@ const KEY_ROLES: [&str; 5] = ["viewer", "operator", "administrator", "publisher"
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Dashboard {
-    /// Role of the person who opens the link.
+    /// Role granted by the link.
     #[arg(long, default_value = "administrator", value_parser = role_among(&["viewer", "operator", "administrator"]))]
     role: Role,
-    /// Only print the link, also on a desktop.
+    /// Print the link without opening a browser.
     #[arg(long)]
     no_open: bool,
     #[command(flatten)]
@@ -38,24 +40,24 @@ pub(crate) struct Dashboard {
 /// Subcommands of `primer key`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Key {
-    /// Create a key, and print NAME:SECRET for `curl -u`. The broker keeps only a hash of the secret.
+    /// Create an API key and print it as NAME:SECRET, for use with `curl -u`. The secret cannot be retrieved later.
     #[command(disable_help_flag = true)]
     Create {
-        /// Name of the key.
+        /// Key name.
         name: String,
-        /// Rights of the key.
+        /// Role granted to the key.
         #[arg(long, default_value = "viewer", value_parser = role_among(&KEY_ROLES))]
         role: Role,
         #[command(flatten)]
         target: Target,
     },
-    /// List the keys.
+    /// List API keys.
     #[command(disable_help_flag = true)]
     Ls(Target),
-    /// Delete a key.
+    /// Delete an API key.
     #[command(disable_help_flag = true)]
     Rm {
-        /// Name of the key.
+        /// Key name.
         name: String,
         #[command(flatten)]
         target: Target,
@@ -95,16 +97,19 @@ pub(crate) fn key(what: &Key) -> anyhow::Result<ExitCode> {
         Key::Create { name, role, target } => {
             control::show(target, &CreateKey { name: name.clone(), role: *role }, |created| {
                 if !created.is_kept {
-                    eprintln!("primer: without --data, the key ends with the broker; keys in http.keys_file last");
+                    report::warning(
+                        Diagnostic::new("this key will be lost when the broker stops")
+                            .with_hint("start the broker with `--data DIR`, or define keys in `http.keys_file`"),
+                    );
                 }
                 format!("{name}:{}\n", created.secret)
             })
         }
         Key::Rm { name, target } => {
-            control::show(target, &DeleteKey { name: name.clone() }, |_| format!("the key {name} is deleted\n"))
+            control::show(target, &DeleteKey { name: name.clone() }, |_| format!("deleted API key {name:?}\n"))
         }
         Key::Ls(target) => control::show(target, &ListKeys {}, |list| {
-            let mut table = Table::new(&[("KEY", Left), ("ROLE", Left), ("FROM", Left)]);
+            let mut table = Table::new(&[("KEY", Left), ("ROLE", Left), ("SOURCE", Left)]);
             for key in &list.keys {
                 let origin = if key.is_from_file { "file" } else { "command" };
                 table.row(vec![key.name.clone(), key.role.name(), origin.to_owned()]);

@@ -31,6 +31,8 @@ mod inspect;
 mod log;
 mod log_level;
 mod machine;
+#[cfg(all(test, feature = "tools", feature = "http"))]
+mod mentions;
 #[cfg(feature = "tools")]
 mod mqtt;
 mod operator_socket;
@@ -39,6 +41,7 @@ mod queue;
 #[cfg(all(test, feature = "tools", feature = "http"))]
 mod reference;
 mod reload;
+mod report;
 #[cfg(feature = "rules")]
 mod rules;
 mod serve;
@@ -52,9 +55,9 @@ mod units;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use serde_json::json;
+use primer_diagnostic::Diagnostic;
 
-/// Primer: a distributed message queue, and an MQTT 3.1.1 and 5.0 broker for the edge of the network.
+/// Primer: a distributed message queue and MQTT 3.1.1/5.0 broker for the edge.
 #[derive(Debug, Parser)]
 #[command(name = "primer", version, max_term_width = 100)]
 struct Arguments {
@@ -64,109 +67,110 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run the broker, by default on port 1883 of this machine and without logins.
+    /// Run the broker (default: localhost:1883, no authentication).
     Serve(Box<serve::Serve>),
-    /// Set up a box for the local network, with users, rights and TLS.
+    /// Set up a node for the local network, with users, permissions and TLS.
     ///
-    /// The box is the first of a site, or with --join the next. Its address and login are saved as the current context.
+    /// Creates the first node of a cluster, or an additional node with --join. The node's address and credentials are
+    /// saved as the current context.
     Init(init::Init),
-    /// Run a small plant, break it, and see what is lost.
+    /// Simulate a small factory, kill its brokers, and check for message loss.
     ///
-    /// The plant has two nodes, devices, a rule, a worker and a bridge.
+    /// The simulation includes a two-node cluster, devices, a rule, a worker and a bridge.
     #[cfg(feature = "tools")]
     Demo(primer_demo::Demo),
-    /// Check a configuration, explain its keys, or show the effective values.
+    /// Validate, explain or print the configuration.
     #[command(subcommand)]
     Config(Box<config::Config>),
-    /// Make a running broker read its configuration again.
+    /// Reload the configuration of a running broker.
     #[command(disable_help_flag = true)]
     Reload(Box<control::Target>),
-    /// Convert a mosquitto.conf, or take over the sessions of a mosquitto.db.
+    /// Convert a mosquitto.conf, or import the data in a mosquitto.db.
     #[cfg(feature = "tools")]
     Import(import::Import),
     /// Publish messages.
     #[cfg(feature = "tools")]
     Pub(Box<mqtt::Client<primer_client::Publish>>),
-    /// Subscribe, and print the messages.
+    /// Subscribe to topics and print incoming messages.
     #[cfg(feature = "tools")]
     Sub(Box<mqtt::Client<primer_client::Subscribe>>),
-    /// Publish a request, and print the response.
+    /// Publish a request and print the response.
     #[cfg(feature = "tools")]
     Rr(Box<mqtt::Client<primer_client::Request>>),
-    /// Queues, in which a message waits until a worker has handled it.
+    /// Manage work queues and their messages.
     #[command(subcommand)]
     Queue(Box<queue::Queue>),
-    /// Logs, which keep a history of messages.
+    /// Manage logs (replayable message history).
     #[command(subcommand)]
     Log(Box<log::LogCommand>),
-    /// Bridges to other brokers, to PostgreSQL, Kafka and HTTP.
+    /// Manage bridges to other brokers, PostgreSQL, Kafka and HTTP.
     #[command(subcommand)]
     Bridge(Box<bridge::BridgeCommand>),
-    /// Scripts that route and transform messages.
+    /// Manage rules (scripts that route and transform messages).
     #[command(subcommand)]
     #[cfg(feature = "rules")]
     Rule(Box<rules::Rules>),
-    /// MQTT clients and their sessions.
+    /// List, inspect and disconnect MQTT clients.
     #[command(subcommand)]
     #[cfg(feature = "tools")]
     Client(Box<client::ClientCommand>),
-    /// Devices, with their presence, claims and twins.
+    /// Manage devices, provisioning claims and device twins.
     #[command(subcommand)]
     Device(Box<device::DeviceCommand>),
-    /// Nodes of the cluster.
+    /// Manage the cluster and its nodes.
     #[command(subcommand)]
     Cluster(Box<cluster::Cluster>),
-    /// Users of a running broker and its cluster, or of a password file.
+    /// Manage users in a running cluster or a password file.
     #[command(subcommand)]
     User(Box<access::User>),
-    /// Rights of users to topics.
+    /// Manage topic access control rules.
     #[command(subcommand)]
     Acl(Box<access::Acl>),
-    /// Keys of the REST API.
+    /// Manage REST API keys.
     #[command(subcommand)]
     #[cfg(feature = "http")]
     Key(Box<http::Key>),
-    /// Clients, users and networks that are refused for a time.
+    /// Temporarily ban clients, users or networks.
     #[command(subcommand)]
     Ban(Box<ban::BanCommand>),
-    /// Saved addresses and logins of brokers, for all other commands.
+    /// Manage saved broker addresses and credentials.
     #[command(subcommand)]
     Context(Box<context::ContextCommand>),
-    /// Show on one screen whether a broker and its cluster are well.
+    /// Show a health summary of the broker and its cluster.
     ///
-    /// Exits with 3 if there is an alarm.
+    /// Exits with status 3 if an alarm is active.
     #[command(disable_help_flag = true)]
     #[cfg(feature = "tools")]
     Status(Box<control::Target>),
-    /// Show the clients, flows, queues and alarms as they change.
+    /// Monitor clients, flows, queues and alarms in real time.
     #[cfg(feature = "tools")]
     Top(Box<inspect::top::Top>),
-    /// Print a link to the dashboard that works once, and open it on a desktop.
+    /// Print a one-time dashboard sign-in link and open it in a browser.
     #[cfg(feature = "http")]
     Dashboard(Box<http::Dashboard>),
-    /// Explain why a client does not get a message.
+    /// Explain why a client cannot connect, publish or receive messages.
     ///
-    /// Exits with 0 if the message would arrive.
+    /// Exits with status 0 if no check fails.
     Why(Box<inspect::why::Why>),
-    /// Print the packets from and to one client.
+    /// Print the packets that a client sends and receives.
     Trace(Box<inspect::trace::Trace>),
-    /// Show who has changed what, who has signed in, and who was refused.
+    /// Show the audit log of changes, sign-ins and denied requests.
     Audit(Box<inspect::audit::Audit>),
-    /// Exit with 0 if a broker serves devices, as `/readyz` says, and otherwise with 1.
+    /// Check whether the broker is ready, like `/readyz` (exit status 0 or 1).
     Health(Box<cluster::Only>),
-    /// Show how much a broker writes to standard error, or change that for a while.
+    /// Show or temporarily change the broker's log level.
     LogLevel(Box<log_level::Level>),
-    /// Save the data of a running broker with its cluster, or of a stopped one, in a file.
+    /// Back up a running cluster or a stopped broker to a file.
     Backup(Box<backup::Backup>),
-    /// Fill the data directory of a stopped broker from a backup.
+    /// Restore a backup into the data directory of a stopped broker.
     Restore(dump::Restore),
     /// Check or inspect the data directory of a stopped broker.
     #[command(subcommand)]
     Store(store::Store),
-    /// Print the completion script for a shell.
+    /// Generate a shell completion script.
     #[cfg(feature = "tools")]
     Completions(completions::Completions),
-    /// Write a manual page for each command into a directory, for packages.
+    /// Generate man pages for all commands.
     #[command(hide = true)]
     #[cfg(feature = "tools")]
     Man {
@@ -189,16 +193,19 @@ pub fn run() -> ExitCode {
     let words = Vec::from_iter(std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()));
     // Also an error in the other words has to be JSON, so clap cannot be asked.
     let is_json = words.iter().any(|word| word == "--json");
-    let report = |code: &str, message: &str| match is_json {
-        true => eprintln!("{}", json!({"error": message, "code": code})),
-        false => eprintln!("primer: {message}"),
+    let report = |code: &str, error: &Diagnostic| match is_json {
+        true => report::error_json(code, error),
+        false => report::error(error),
     };
     let command = match program().try_get_matches().and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments.command,
         Err(error) => {
-            let as_text = || (is_json && error.use_stderr()).then(|| error.to_string());
-            let Some(message) = grammar::advice(&words, &error).or_else(as_text) else { error.exit() };
-            report("USAGE", message.trim_end());
+            let for_json = || {
+                let text = (is_json && error.use_stderr()).then(|| error.to_string())?;
+                Some(Diagnostic::new(text.trim_start_matches("error: ").trim_end()))
+            };
+            let Some(usage) = grammar::advice(&words, &error).or_else(for_json) else { error.exit() };
+            report("USAGE", &usage);
             return ExitCode::from(2);
         }
     };
@@ -208,7 +215,7 @@ pub fn run() -> ExitCode {
         Err(error) if error.is::<control::Unread>() => ExitCode::SUCCESS,
         Err(error) => {
             let refusal = error.downcast_ref::<control::Refusal>();
-            report(refusal.map_or("FAILED", |refusal| &refusal.code), &format!("{error:#}"));
+            report(refusal.map_or("FAILED", |refusal| &refusal.code), &report::diagnose(&error));
             #[cfg(feature = "tools")]
             if let Some(failure) = error.downcast_ref::<primer_client::Failure>() {
                 return failure.exit_code().into();

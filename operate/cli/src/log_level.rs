@@ -15,12 +15,13 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Level {
-    /// error, warn, info, debug, trace, or a filter such as primer_broker=debug.
+    /// New level: error, warn, info, debug, trace, or a filter such as primer_broker=debug. If omitted, show the
+    /// current level.
     level: Option<String>,
-    /// Time until the configured level returns: seconds, or 5m, 2h; a day at most.
+    /// How long to keep the new level, such as 5m or 2h (maximum 1d).
     #[arg(long = "for", value_name = "TIME", value_parser = units::time, default_value = "10m")]
     duration: Duration,
-    /// Name of one node, in place of the whole cluster.
+    /// Only apply to this node instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
@@ -38,9 +39,9 @@ pub(crate) fn run(log: &Level) -> anyhow::Result<()> {
 
 fn describe(all: &LogLevels) -> String {
     let rest = |seconds: Option<u64>| seconds.map_or_else(String::new, |seconds| format!(" for {seconds} s"));
-    let mut lines = vec![format!("the log level is {}{}\n", all.level, rest(all.seconds))];
+    let mut lines = vec![format!("log level: {}{}\n", all.level, rest(all.seconds))];
     for (node, one) in &all.other_nodes {
-        lines.push(format!("at {}: {}{}\n", plain(node), one.level, rest(one.seconds)));
+        lines.push(format!("node {}: {}{}\n", plain(node), one.level, rest(one.seconds)));
     }
     lines.push(missing_nodes(&all.missing));
     lines.concat()

@@ -44,7 +44,7 @@ impl Machine for ThisMachine {
         let mut text = String::new();
         let kind = fs::metadata(file)?.file_type();
         if kind.is_fifo() || kind.is_socket() {
-            return Err(io::Error::other("it is no regular file")); // reading a pipe would block
+            return Err(io::Error::other("not a regular file")); // reading a pipe would block
         }
         fs::File::open(file)?.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
         Ok(text)

@@ -24,9 +24,7 @@ impl<T: Args> Client<T> {
         let broker =
             Broker { server: connection.server(), username: connection.username, password: connection.password };
         primer_client::run(&tool, broker, self.target.json).map_err(|failure| match (&failure, context) {
-            (Failure::Link(_) | Failure::Refused { .. }, Some(name)) => {
-                anyhow::Error::from(failure).context(blame(&name))
-            }
+            (Failure::Link(_) | Failure::Refused { .. }, Some(name)) => blame(&name, failure.into()),
             _ => failure.into(),
         })
     }

@@ -50,11 +50,11 @@ pub(crate) fn default_listener(settings: &Settings) -> anyhow::Result<Option<Lis
         .recursive(true)
         .mode(0o700)
         .create(&directory)
-        .with_context(|| format!("cannot create {shown}"))?;
-    ensure!(is_private(&directory), "{shown} is open to other users");
+        .with_context(|| format!("failed to create {shown}"))?;
+    ensure!(is_private(&directory), "{shown} must be a directory that only the current user can write to");
     let path = directory.join(name(address));
-    ensure!(path.as_os_str().len() <= PATH_BYTES_MAX, "the path {shown} is too long");
-    ensure!(UnixStream::connect(&path).is_err(), "another broker has {}", path.display());
+    ensure!(path.as_os_str().len() <= PATH_BYTES_MAX, "socket path in {shown} is too long");
+    ensure!(UnixStream::connect(&path).is_err(), "{} is in use by another broker", path.display());
     let bind = Bind::Unix { path, mode: SOCKET_MODE };
     Ok(Some(ListenerOptions { trusts_operators: true, ..ListenerOptions::on(LISTENER, bind) }))
 }

@@ -6,7 +6,7 @@ use clap::{Arg, Command};
 use primer::{Definition, LogDefinition, internal::frontend::Settings};
 use primer_config::schema::{Default, Section, listener_sections, sections};
 
-const GENERATED: &str = "This page is generated from the program (`UPDATE=1 cargo test reference`).";
+const GENERATED: &str = "This page is generated from the source code (`UPDATE=1 cargo test reference`).";
 
 /// Escapes a text for a cell of a table, outside of its spans of code.
 fn cell(text: &str) -> String {
@@ -50,8 +50,8 @@ fn commands() -> String {
     let mut program = crate::program();
     program.build();
     let mut page = format!(
-        "# Commands\n\n{GENERATED} [The command line](../guides/command-line.md) explains the grammar.\n\n\
-         Each command for a running broker takes these options:\n"
+        "# Commands\n\n{GENERATED} [The command line](../guides/command-line.md) explains the conventions.\n\n\
+         All commands that connect to a running broker accept these options:\n"
     );
     put_options(&mut page, program.find_subcommand("status").unwrap().get_arguments());
     put_subcommands(&mut page, &program, "primer");
@@ -59,22 +59,23 @@ fn commands() -> String {
 }
 
 fn put_keys(page: &mut String, section: &Section) {
-    write!(page, "\n{}\n\n| Key | Default | Meaning |\n|---|---|---|\n", section.doc).unwrap();
+    write!(page, "\n{}\n\n| Key | Default | Description |\n|---|---|---|\n", section.doc).unwrap();
     for key in &section.keys {
         let default = match &key.default {
             Default::Value(value) => format!("`{value}`"),
             Default::Nothing { means, .. } => cell(means),
         };
-        let restart = if key.is_live { "" } else { " Needs a restart." };
-        let meaning = cell(&format!("{} It is {}.{restart}", key.doc, key.allowed));
+        let restart = if key.is_live { "" } else { " Requires a restart." };
+        let meaning = cell(&format!("{} Must be {}.{restart}", key.doc, key.allowed));
         writeln!(page, "| `{}` | {default} | {meaning} |", key.name).unwrap();
     }
 }
 
 fn put_settings<D: Settings>(page: &mut String, noun: &str) {
-    let about =
-        format!("`primer {noun} create` has an option for each setting, and REST takes the same names and values.");
-    write!(page, "\n## `[{noun}s.NAME]`\n\n{about}\n\n| Key | Default | Meaning |\n|---|---|---|\n").unwrap();
+    let about = format!(
+        "`primer {noun} create` has an option for each setting, and the REST API accepts the same names and values."
+    );
+    write!(page, "\n## `[{noun}s.NAME]`\n\n{about}\n\n| Key | Default | Description |\n|---|---|---|\n").unwrap();
     let defaults = crate::settings::rows(&D::default());
     for setting in D::describe() {
         let default = defaults.iter().find(|(name, _)| *name == setting.name).map(|(_, value)| format!("`{value}`"));
@@ -83,7 +84,7 @@ fn put_settings<D: Settings>(page: &mut String, noun: &str) {
 }
 
 fn settings() -> String {
-    let mut page = format!("# Settings\n\n{GENERATED} Bridges have a [reference of their own](bridges.md).\n");
+    let mut page = format!("# Settings\n\n{GENERATED} Bridges have a [separate reference](bridges.md).\n");
     for section in sections() {
         writeln!(page, "\n## `[{}]`", section.name).unwrap();
         put_keys(&mut page, section);

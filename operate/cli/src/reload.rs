@@ -18,14 +18,10 @@ fn describe(reloaded: &Reloaded) -> String {
     let sections: [(&str, Vec<String>); 4] = [
         ("Applied", lines(&reloaded.applied)),
         ("Failed", reloaded.failed.clone()),
-        ("Needs a restart", lines(&reloaded.needs_restart)),
+        ("Requires a restart", lines(&reloaded.needs_restart)),
         ("Warnings", reloaded.warnings.clone()),
     ];
     let filled = sections.iter().filter(|(_, lines)| !lines.is_empty());
     let texts: Vec<String> = filled.map(|(title, lines)| format!("{title}:\n  {}\n", lines.join("\n  "))).collect();
-    if texts.is_empty() {
-        "the broker has read its files again; no key has changed\n".to_owned()
-    } else {
-        texts.concat()
-    }
+    if texts.is_empty() { "reloaded configuration; no settings changed\n".to_owned() } else { texts.concat() }
 }

@@ -11,8 +11,8 @@ use crate::table::plain;
 /// Settings that a single consumer group can have too.
 const OF_GROUPS: [&str; 2] = ["prefetch", "explicit_ack"];
 
-const SYNTAX: &str = "A time is written as 500ms, 30s, 5m, 2h or 7d, and a size as 64K, 256M or 1G. The value `default` \
-                      returns a setting to its default.";
+const SYNTAX: &str = "Durations look like 500ms, 30s, 5m, 2h or 7d, and sizes like 64K, 256M or 1G. Use the value \
+                      `default` to reset a setting.";
 
 /// Settings of the definition `D` that the command line gives.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl<D: Settings> FromArgMatches for Given<D> {
             let own = BTreeMap::from_iter(OF_GROUPS.iter().filter_map(|name| changes.remove_entry(*name)));
             if own.is_empty() {
                 let kind = clap::error::ErrorKind::MissingRequiredArgument;
-                return Err(clap::Error::raw(kind, "--group needs --prefetch or --explicit-ack\n"));
+                return Err(clap::Error::raw(kind, "`--group` requires `--prefetch` or `--explicit-ack`\n"));
             }
             changes.insert("groups".to_owned(), json!({ group: own }));
         }
@@ -63,7 +63,7 @@ fn option<D: Settings>(setting: &Setting) -> Arg {
     let Setting { name, help, default } = setting.clone();
     let help = match &default {
         Value::Null | Value::Bool(false) | Value::Object(_) => help,
-        Value::Array(_) => format!("{help} May be repeated; '' leaves none."),
+        Value::Array(_) => format!("{help} Can be repeated; use '' to clear the list."),
         value => format!("{help} [default: {}]", shown(name, value)),
     };
     let option = Arg::new(name).long(name.replace('_', "-")).value_name("VALUE").help(help).help_heading("Settings");
@@ -86,7 +86,7 @@ fn read<D: Settings>(name: &str, default: &Value, text: &str) -> Result<Value, S
     };
     // A group of `null` asks for its removal, which only the broker can judge.
     if !value.is_object() {
-        D::check_setting(name, &value)?;
+        D::check_setting(name, &value).map_err(|error| error.message)?;
     }
     Ok(value)
 }

@@ -12,23 +12,25 @@ use primer_broker::storage::{self, Checked, FileCheck, Folder};
 use primer_dump::Survey;
 use serde_json::{Value, json};
 
+use crate::report;
+
 /// Exit code of a check that could not be completed.
 const NOT_CHECKED: u8 = 2;
 
 /// Commands for a data directory.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Store {
-    /// Verify every record of every file and report all damage. Read-only. The exit code is 0 if the store is sound, 1
-    /// if it is damaged, and 2 if the check could not be completed.
+    /// Verify every record and report any corruption, without modifying the store. Exits with status 0 if the store is
+    /// intact, 1 if it is corrupt, and 2 if the check could not be completed.
     Check(StoreArgs),
-    /// Show the numbers of files, sessions, queues, messages and tables, and the largest queues and tables. Read-only.
+    /// Show store statistics and the largest queues and tables, without modifying the store.
     Stats {
         #[command(flatten)]
         place: StoreArgs,
-        /// Number of queues and of tables to list.
+        /// Number of queues and tables to list.
         #[arg(long, default_value_t = 10)]
         top: usize,
-        /// Sort order of queues and tables; for tables, `messages` means entries.
+        /// Sort order for queues and tables. For tables, `messages` sorts by entry count.
         #[arg(long, value_enum, default_value_t = By::Bytes)]
         by: By,
     },
@@ -59,7 +61,7 @@ pub(crate) fn run(what: Store) -> anyhow::Result<ExitCode> {
         Store::Check(place) => Ok(match check(&place) {
             Ok(code) => code,
             Err(error) => {
-                eprintln!("primer: {error:#}");
+                report::error(&report::diagnose(&error));
                 ExitCode::from(NOT_CHECKED)
             }
         }),
@@ -107,24 +109,27 @@ fn check_json(checked: &Checked, survey: Option<&Survey>, is_sound: bool) -> Val
 fn print_check(checked: &Checked, survey: Option<&Survey>, is_sound: bool) {
     for file in &checked.files {
         let FileCheck { name, bytes, rows, messages, problems, told } = file;
-        let says = if *problems == 0 { "sound".to_owned() } else { format!("DAMAGED, {problems} problems") };
+        let says = if *problems == 0 { "ok".to_owned() } else { format!("CORRUPT, {problems} problems") };
         println!("{name}  {bytes} bytes, {rows} rows, {messages} messages: {says}");
         told.iter().for_each(|problem| println!("  {problem}"));
         if *problems > told.len() as u64 {
             println!("  and {} more", problems - told.len() as u64);
         }
     }
-    checked.missing.iter().for_each(|name| println!("{name}  MISSING: not removed by a broker"));
-    checked.set_aside.iter().for_each(|name| println!("{name}  damaged file set aside earlier; can be deleted"));
-    checked.unfinished.iter().for_each(|name| println!("{name}  unfinished file; can be deleted"));
+    checked.missing.iter().for_each(|name| println!("{name}  MISSING: not deleted by the broker"));
+    checked
+        .set_aside
+        .iter()
+        .for_each(|name| println!("{name}  corrupt file that was set aside earlier; safe to delete"));
+    checked.unfinished.iter().for_each(|name| println!("{name}  incomplete file; safe to delete"));
     if let Some(survey) = survey {
         println!("{} sessions, {} live messages", survey.sessions, survey.messages);
     }
     let damaged = survey.map_or(0, |survey| survey.records_damaged);
     match (is_sound, damaged) {
-        (true, _) => println!("sound"),
-        (false, 0) => println!("DAMAGED"),
-        (false, records) => println!("DAMAGED: {records} records cannot be read"),
+        (true, _) => println!("ok"),
+        (false, 0) => println!("CORRUPT"),
+        (false, records) => println!("CORRUPT: {records} unreadable records"),
     }
 }
 
@@ -136,7 +141,8 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
         println!("{}", serde_json::to_string(&survey)?);
         return Ok(ExitCode::SUCCESS);
     }
-    let closed = if survey.was_closed { "closed" } else { "not closed: recovery at the next start" };
+    let closed =
+        if survey.was_closed { "closed cleanly" } else { "not closed cleanly (will be recovered on next start)" };
     println!("format {}, incarnation {}, {closed}", survey.format, survey.incarnation);
     println!("files          {:>14}  {} bytes, {} live", survey.files.len(), survey.file_bytes, survey.live_bytes);
     for file in &survey.files {
@@ -150,7 +156,7 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
     println!("tables         {:>14}  {entries} entries, {bytes} bytes", survey.named_tables);
     println!("rows           {:>14}", survey.rows);
     println!("messages       {:>14}", survey.messages);
-    println!("  in sessions  {:>14}  {} of them in flight", survey.queued, survey.in_flight);
+    println!("  in sessions  {:>14}  {} in flight", survey.queued, survey.in_flight);
     println!("  in queues    {:>14}", survey.in_named_queues);
     println!("  retained     {:>14}", survey.retained);
     if let Some(oldest) = &survey.oldest {
@@ -174,7 +180,7 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
     if survey.files_damaged > 0 || survey.records_damaged > 0 {
         let files = survey.files_damaged;
         let records = survey.records_damaged;
-        println!("DAMAGED: {files} files, {records} records; run `primer store check` for details");
+        println!("CORRUPT: {files} files, {records} records; run `primer store check --data DIR` for details");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -183,6 +189,6 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
 fn more(groups: u64, oldest_unix_ms: Option<u64>) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let oldest = oldest_unix_ms.map(|unix_ms| now.saturating_sub(Duration::from_millis(unix_ms)).as_secs());
-    let oldest = oldest.map_or_else(String::new, |seconds| format!(", the oldest {seconds} s old"));
+    let oldest = oldest.map_or_else(String::new, |seconds| format!(", oldest message {seconds} s old"));
     format!("  {groups} groups{oldest}")
 }

@@ -7,6 +7,8 @@ use std::{
 
 use primer_config::mosquitto::Service;
 
+use crate::report;
+
 /// Returns true if this program is the one that the service runs.
 pub(crate) fn is_installed() -> bool {
     let is_packaged = std::env::current_exe().is_ok_and(|path| path == Path::new("/usr/bin/primer"));
@@ -18,9 +20,9 @@ pub(crate) fn file(name: &str) -> Option<PathBuf> {
     Some(Service::default().configuration.join(name)).filter(|file| is_installed() && file.exists())
 }
 
-/// Says how to start a broker at this machine.
+/// Returns the command that starts a broker on this machine.
 pub(crate) fn how_to_start() -> &'static str {
-    if is_installed() { "`sudo systemctl start primer` starts the service" } else { "`primer serve` starts one here" }
+    if is_installed() { "sudo systemctl start primer" } else { "primer serve" }
 }
 
 /// Adds the likely cause to the error of another broker whose port is taken.
@@ -30,7 +32,9 @@ pub(crate) fn explain_taken_port(error: anyhow::Error) -> anyhow::Error {
     // systemd makes this folder while the service runs, and names it in that variable for the service itself.
     let runs_beside = Service::default().runtime.is_dir() && std::env::var_os("RUNTIME_DIRECTORY").is_none();
     if is_taken && runs_beside && is_installed() {
-        return error.context("the service primer is running (`sudo systemctl stop primer` stops it)");
+        return report::diagnose(&error)
+            .with_hint("the primer service is already running; stop it with `sudo systemctl stop primer`")
+            .into();
     }
     error
 }

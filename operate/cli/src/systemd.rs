@@ -23,7 +23,7 @@ pub(crate) fn given_sockets() -> anyhow::Result<Vec<(String, Bind)>> {
             Ok(Some(listener)) => Bind::GivenTcp(Arc::new(listener)),
             _ => match given.take_unix_listener(index) {
                 Ok(Some(listener)) => Bind::GivenUnix(Arc::new(listener)),
-                _ => bail!("socket {} ({name}) of the service manager is neither TCP nor a Unix stream", index + 1),
+                _ => bail!("socket {} ({name:?}) passed by systemd must be a TCP or Unix stream socket", index + 1),
             },
         };
         sockets.push((name, bind));
@@ -71,7 +71,7 @@ pub(crate) fn give(
 fn address_of(bind: &Bind) -> anyhow::Result<Option<SocketAddr>> {
     match bind {
         Bind::GivenTcp(listener) => {
-            listener.local_addr().map(Some).context("a socket of the service manager has no address")
+            listener.local_addr().map(Some).context("failed to get the address of a socket passed by systemd")
         }
         _ => Ok(None),
     }
@@ -86,7 +86,7 @@ pub(crate) fn tell_ready(status: &str) {
 pub(crate) fn tell_reloading() {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => tell(&[NotifyState::Reloading, now]),
-        Err(error) => tracing::debug!(%error, "there is no monotonic clock"),
+        Err(error) => tracing::debug!(%error, "failed to read monotonic clock; skipping reload notification"),
     }
 }
 
@@ -124,7 +124,7 @@ pub(crate) async fn feed_watchdog(console: Console) {
 
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::debug!(%error, "cannot notify the service manager");
+        tracing::debug!(%error, "failed to notify systemd");
     }
 }
 

@@ -48,13 +48,13 @@ pub struct Publish {
     /// Publish each line of standard input as a message.
     #[arg(short, long, group = "source", conflicts_with = "repeat")]
     pub(crate) lines: bool,
-    /// Let the broker keep the message for later subscribers.
+    /// Retain the message on the broker for future subscribers.
     #[arg(short, long)]
     pub(crate) retain: bool,
-    /// Publish the message this many times, each when the last is done.
+    /// Publish the message N times, waiting for each publish to complete.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
     pub(crate) repeat: u32,
-    /// Pause between two repetitions.
+    /// Delay between repeated messages.
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = time)]
     pub(crate) repeat_delay: Duration,
     #[command(flatten)]
@@ -69,28 +69,28 @@ pub struct Publish {
   primer sub -t room/temperature -C 1 -W 3
   primer sub -t 'a/#' --retained-only --remove-retained")]
 pub struct Subscribe {
-    /// Topic filters.
+    /// Topic filters to subscribe to.
     #[arg(value_name = "FILTER", value_parser = filter)]
     pub(crate) filters: Vec<String>,
-    /// Topic filter; may be repeated.
+    /// Topic filter to subscribe to; may be repeated.
     #[arg(short, long, value_name = "FILTER", value_parser = filter)]
     pub(crate) topic: Vec<String>,
     /// Unsubscribe from a filter; may be repeated.
     #[arg(short = 'U', long, value_name = "FILTER", value_parser = filter)]
     pub(crate) unsubscribe: Vec<String>,
-    /// Do not print the topics that match; may be repeated.
+    /// Hide messages whose topic matches this filter; may be repeated.
     #[arg(short = 'T', long, value_name = "FILTER", value_parser = filter)]
     pub(crate) filter_out: Vec<String>,
-    /// Print the retained messages, and end at the first other one.
+    /// Print retained messages only, and exit on the first non-retained message.
     #[arg(long, conflicts_with = "no_retained")]
     pub(crate) retained_only: bool,
-    /// Remove each retained message that is printed.
+    /// Clear each retained message from the broker after printing it.
     #[arg(long)]
     pub(crate) remove_retained: bool,
-    /// End after this many messages.
+    /// Exit after printing N messages.
     #[arg(short = 'n', visible_short_alias = 'C', long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub(crate) count: Option<u32>,
-    /// End when the broker has answered the subscription.
+    /// Exit once the broker acknowledges the subscription.
     #[arg(short = 'E', long)]
     pub(crate) exit_after_sub: bool,
     #[command(flatten)]
@@ -105,7 +105,7 @@ pub struct Subscribe {
 pub struct Request {
     #[command(flatten)]
     pub(crate) message: Message,
-    /// Topic on which the response is awaited.
+    /// Topic to receive the response on.
     #[arg(short = 'e', long, value_name = "TOPIC", value_parser = topic_name)]
     pub(crate) response_topic: String,
     #[command(flatten)]
@@ -118,19 +118,19 @@ pub struct Request {
 #[derive(Debug, Args)]
 #[command(group(clap::ArgGroup::new("source").required(true)))]
 pub(crate) struct Message {
-    /// Topic.
+    /// Topic to publish to.
     #[arg(value_name = "TOPIC", value_parser = topic_name, conflicts_with = "topic")]
     pub(crate) topic_word: Option<String>,
-    /// Payload.
+    /// Message payload.
     #[arg(group = "source", allow_negative_numbers = true)]
     pub(crate) payload: Option<OsString>,
-    /// Topic, as an option.
+    /// Topic to publish to (alternative to the positional argument).
     #[arg(short, long, value_parser = topic_name)]
     pub(crate) topic: Option<String>,
-    /// Payload, as an option.
+    /// Message payload (alternative to the positional argument).
     #[arg(short, long, value_name = "PAYLOAD", group = "source", allow_hyphen_values = true)]
     pub(crate) message: Option<OsString>,
-    /// Publish the content of a file.
+    /// Publish the contents of a file.
     #[arg(short, long, group = "source")]
     pub(crate) file: Option<PathBuf>,
     /// Publish all of standard input as one message.
@@ -144,20 +144,20 @@ pub(crate) struct Message {
 /// Options for the messages that arrive.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Output {
-    /// Neither ask for retained messages nor print them.
+    /// Do not request or print retained messages.
     #[arg(short = 'R', long)]
     pub(crate) no_retained: bool,
-    /// End after this time, with the exit code 27.
+    /// Exit with status 27 after this amount of time.
     #[arg(short = 'W', long, value_name = "TIME", value_parser = time)]
     pub(crate) timeout: Option<Duration>,
     /// Print the topic before each payload.
     #[arg(short, long)]
     pub(crate) verbose: bool,
-    /// Print no line end after each message.
+    /// Do not print a newline after each message.
     #[arg(short = 'N', long)]
     pub(crate) no_eol: bool,
-    /// Print each message in a format: %t topic, %p payload, %x payload in hexadecimal, %l its length, %q QoS, %r retain
-    /// flag, %I and %U time, %j JSON. --json also has the properties.
+    /// Output format: %t topic, %p payload, %x payload in hex, %l payload length, %q QoS, %r retain flag, %I ISO 8601
+    /// time, %U Unix time, %j JSON. Use `--json` to include message properties.
     #[arg(short = 'F', long, value_parser = Format::parse, conflicts_with = "verbose")]
     pub(crate) format: Option<Format>,
 }
@@ -166,61 +166,61 @@ pub(crate) struct Output {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Session")]
 pub(crate) struct Common {
-    /// Quality of service, 0 to 2.
+    /// Quality of service: 0, 1 or 2.
     #[arg(short, long, default_value = "0", value_parser = qos)]
     pub(crate) qos: QoS,
-    /// Client identifier [default: the broker makes one up].
+    /// Client ID [default: assigned by the broker].
     #[arg(short, long)]
     pub(crate) id: Option<String>,
-    /// Version of MQTT: 31, 311 or 5 [default: 5 for `rr` and with -D or -x, otherwise 311].
+    /// MQTT version: 31, 311 or 5 [default: 5 for `rr` or with `-D` or `-x`, otherwise 311].
     #[arg(short = 'V', long, value_name = "VERSION", value_parser = version)]
     pub(crate) protocol_version: Option<Version>,
-    /// Keep alive in seconds; 0 for none.
+    /// Keep-alive interval in seconds; 0 disables it.
     #[arg(short, long, value_name = "SECONDS", default_value_t = 60)]
     pub(crate) keepalive: u16,
-    /// Keep the session after the end, and resume it.
+    /// Use a persistent session: resume it on connect and keep it after disconnecting.
     #[arg(short = 'c', long, requires = "id")]
     pub(crate) disable_clean_session: bool,
-    /// Time for which the broker keeps the session [default: for ever with -c, otherwise 0].
+    /// How long the broker keeps the session after a disconnect [default: forever with `-c`, otherwise 0].
     #[arg(short = 'x', long, value_name = "TIME", value_parser = time)]
     pub(crate) session_expiry_interval: Option<Duration>,
-    /// Property of MQTT 5.0, such as `-D publish content-type text/plain` or `-D publish user-property unit C`.
+    /// Set an MQTT 5.0 property, such as `-D publish content-type text/plain` or `-D publish user-property unit C`.
     #[arg(short = 'D', long, num_args = 3..=4, action = ArgAction::Append, value_names = ["PACKET", "NAME", "VALUE"])]
     pub(crate) property: Vec<OsString>,
-    /// Topic of the will.
+    /// Topic of the will message.
     #[arg(long, value_name = "TOPIC", value_parser = topic_name)]
     pub(crate) will_topic: Option<String>,
-    /// Payload of the will.
+    /// Payload of the will message.
     #[arg(long, value_name = "PAYLOAD", requires = "will_topic", allow_hyphen_values = true)]
     pub(crate) will_payload: Option<String>,
-    /// Quality of service of the will.
+    /// QoS of the will message.
     #[arg(long, value_name = "QOS", default_value = "0", value_parser = qos)]
     pub(crate) will_qos: QoS,
-    /// Retain the will.
+    /// Retain the will message.
     #[arg(long, requires = "will_topic")]
     pub(crate) will_retain: bool,
-    /// Print each packet.
+    /// Print each MQTT packet sent and received.
     #[arg(short, long)]
     pub(crate) debug: bool,
-    /// Print no warnings.
+    /// Suppress warnings.
     #[arg(long)]
     pub(crate) quiet: bool,
-    /// Broker, login and topic as mqtt://[USER[:PASSWORD]@]HOST[:PORT]/TOPIC, also with mqtts, ws or wss.
+    /// Broker, credentials and topic as a URL: mqtt://[USER[:PASSWORD]@]HOST[:PORT]/TOPIC (or mqtts, ws, wss).
     #[arg(short = 'L', long, value_parser = url::parse, help_heading = "Broker")]
     pub(crate) url: Option<Url>,
-    /// Speak MQTT inside WebSocket.
+    /// Connect over WebSocket.
     #[arg(long, help_heading = "Broker")]
     pub(crate) ws: bool,
-    /// Path of the WebSocket [default: /mqtt].
+    /// WebSocket URL path [default: /mqtt].
     #[arg(long, value_name = "PATH", help_heading = "Broker")]
     pub(crate) ws_path: Option<String>,
-    /// Connect through a proxy: http://HOST:PORT or socks5h://HOST:PORT, also with USER:PASSWORD@.
+    /// Connect through a proxy: http://HOST:PORT or socks5h://HOST:PORT, optionally with USER:PASSWORD@ before HOST.
     #[arg(long, value_name = "URL", value_parser = url::parse, help_heading = "Broker")]
     pub(crate) proxy: Option<Url>,
-    /// Protocol to name in the handshake of TLS (ALPN).
+    /// ALPN protocol to request in the TLS handshake.
     #[arg(long, value_name = "NAME", help_heading = "Broker")]
     pub(crate) tls_alpn: Option<String>,
-    /// The only version of TLS to speak.
+    /// Use only this TLS version.
     #[arg(long, value_name = "VERSION", value_parser = ["tlsv1.2", "tlsv1.3"], help_heading = "Broker")]
     pub(crate) tls_version: Option<String>,
 }
@@ -238,7 +238,7 @@ fn qos(text: &str) -> Result<QoS, &'static str> {
         "0" => Ok(QoS::AtMostOnce),
         "1" => Ok(QoS::AtLeastOnce),
         "2" => Ok(QoS::ExactlyOnce),
-        _ => Err("write 0, 1 or 2"),
+        _ => Err("must be 0, 1 or 2"),
     }
 }
 
@@ -247,6 +247,6 @@ fn version(text: &str) -> Result<Version, &'static str> {
         "31" => Ok(Version::V31),
         "311" => Ok(Version::V311),
         "5" => Ok(Version::V5),
-        _ => Err("write 31, 311 or 5"),
+        _ => Err("must be 31, 311 or 5"),
     }
 }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use primer_core::address::{Dialect, FilterAddress};
+use primer_diagnostic::Diagnostic;
 use primer_dial::{Link, reason, tls};
 use primer_mqtt::{
     ReasonCode, Violation,
@@ -26,7 +27,7 @@ use tokio::{
 
 use crate::{
     complain,
-    failure::Failure,
+    failure::{ENABLE_TLS, Failure},
     limits::{FAREWELL_TIMEOUT, READ_BYTES, RECONNECT_DELAY},
     options::Options,
     printer,
@@ -55,7 +56,7 @@ pub(crate) struct Client<'a> {
 pub(crate) enum ClientEvent {
     Event(Event),
     /// The connection is lost. The next call waits one second and reconnects.
-    Lost(String),
+    Lost(Diagnostic),
 }
 
 /// Result of one read or write on the connection.
@@ -114,7 +115,8 @@ impl<'a> Client<'a> {
             if options.qos == QoS::AtMostOnce && io::stderr().is_terminal() {
                 complain(
                     self.options,
-                    "this takes messages from their group, at QoS 1. $browse/NAME only shows a queue",
+                    Diagnostic::new("this subscription uses QoS 1 and consumes messages from the consumer group")
+                        .with_hint("to view a queue without consuming messages, subscribe to $browse/NAME"),
                 );
             }
             options.qos = options.qos.max(QoS::AtLeastOnce);
@@ -160,7 +162,7 @@ impl<'a> Client<'a> {
                 },
                 () = until(deadline) => {
                     if self.is_asked || !self.session.is_connected() {
-                        return Ok(self.lose("the broker does not answer any more".to_owned()));
+                        return Ok(self.lose("the broker is not responding".into()));
                     }
                     self.session.ping();
                     self.is_asked = true;
@@ -258,7 +260,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    fn lose(&mut self, why: String) -> ClientEvent {
+    fn lose(&mut self, why: Diagnostic) -> ClientEvent {
         self.link = None;
         self.retry_at = Instant::now() + RECONNECT_DELAY;
         ClientEvent::Lost(why)
@@ -288,13 +290,14 @@ impl<'a> Client<'a> {
 
     /// Describes a lost connection. OpenSSL closes a TLS port without an alert if the client does not speak TLS, so a
     /// close before CONNACK gets a hint.
-    fn why_lost(&self, error: &io::Error) -> String {
+    fn why_lost(&self, error: &io::Error) -> Diagnostic {
         let is_closed = matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset);
-        let hint = match is_closed && self.tls.is_none() && !self.session.is_connected() {
-            true => " before it answered (is this a TLS port? --cafile, or --tls-use-os-certs)",
-            false => "",
-        };
-        format!("{}{hint}", reason(error))
+        let why = reason(error);
+        if is_closed && self.tls.is_none() && !self.session.is_connected() {
+            return Diagnostic::new(format!("{why} before CONNACK"))
+                .with_hint(format!("if this is a TLS port, {ENABLE_TLS}"));
+        }
+        why
     }
 
     fn broken(&self, violation: Violation) -> Failure {

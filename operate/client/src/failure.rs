@@ -6,8 +6,12 @@ use std::path::PathBuf;
 use primer_mqtt::{ReasonCode, Violation, codec::EncodeError};
 
 use crate::options::Options;
+use primer_diagnostic::{Diagnostic, Hint};
 use primer_dial::LinkError;
 use primer_mqtt::client::PublishError;
+
+/// Hint for a client that connects to a TLS port without TLS.
+pub(crate) const ENABLE_TLS: &str = "enable TLS with `--cafile` or `--tls-use-os-certs`";
 
 /// Error that ends a run. The exit codes are those of libmosquitto's errors.
 #[derive(Debug, thiserror::Error)]
@@ -16,51 +20,54 @@ use primer_mqtt::client::PublishError;
 pub enum Failure {
     /// Options are missing, or do not go together.
     #[error("{0}")]
-    Options(String),
+    Options(Diagnostic),
     /// The time of `-W` is over.
     #[error("timed out")]
     TimedOut,
     /// The broker has refused messages.
-    #[error("the broker has refused {count} of the messages: {why}")]
+    #[error("the broker rejected {count} {}: {why}", if *count == 1 { "message" } else { "messages" })]
     NotTaken { count: usize, why: String },
     /// No connection could be opened.
     #[error(transparent)]
     Link(#[from] LinkError),
     /// The broker refused the connection in CONNACK.
     #[error("{says}")]
-    Refused { code: u8, says: String },
+    Refused { code: u8, says: Diagnostic },
     /// Standard output cannot be written.
-    #[error("what came cannot be written to standard output: {0}")]
+    #[error("failed to write to standard output: {0}")]
     Output(io::Error),
     /// The connection ended before the work was done.
-    #[error("the connection to {place} was lost: {why}")]
-    Lost { place: String, why: String },
+    #[error("lost connection to {place}: {why}")]
+    Lost { place: String, why: Diagnostic },
     /// The broker ended the connection, and would end the next one too.
-    #[error("{place} ended the connection: {says}")]
+    #[error("disconnected by {place}: {says}")]
     Ended { place: String, says: String },
     /// The broker sent bytes that violate the protocol.
-    #[error("{place} broke the protocol: {} [{}]", violation.detail, violation.clause)]
+    #[error("protocol error from {place}: {} [{}]", violation.detail, violation.clause)]
     Protocol { place: String, violation: Violation },
     /// The broker answered CONNECT with a TLS alert.
-    #[error("{place} answers in TLS: this looks like a TLS port: give --cafile, or --tls-use-os-certs")]
+    #[error("{place} appears to require TLS")]
     TlsPort { place: String },
     /// The broker does not accept the message.
-    #[error("{error}{}", remedy(error))]
+    #[error("{error}")]
     Publish { error: PublishError },
     /// A packet cannot be encoded.
-    #[error("a packet cannot be sent")]
+    #[error("failed to encode packet")]
     Encode(#[from] EncodeError),
     /// The file with the payload cannot be read.
-    #[error("{}: {why}", path.display())]
+    #[error("failed to read {}: {why}", path.display())]
     File { path: PathBuf, why: String },
     /// Standard input cannot be read.
-    #[error("standard input: {0}")]
+    #[error("failed to read standard input: {0}")]
     Stdin(String),
+    /// Standard input was to be the payload, and is empty.
+    #[error("standard input is empty")]
+    EmptyStdin,
     /// The runtime cannot wait for signals.
     #[error(transparent)]
     System(#[from] io::Error),
     /// The broker refused all subscriptions.
-    #[error("the broker has refused the subscription to {0}")]
+    #[error("the broker rejected the subscription to {0}")]
     Denied(String),
 }
 
@@ -71,12 +78,19 @@ impl From<PublishError> for Failure {
     }
 }
 
-/// Returns the option that avoids an error.
-fn remedy(error: &PublishError) -> String {
-    match error {
-        PublishError::QoS { max } => format!("; publish with -q {max}"),
-        PublishError::Retain => "; publish without -r".to_owned(),
-        _ => String::new(),
+impl Hint for Failure {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Options(error) | Self::Refused { says: error, .. } | Self::Lost { why: error, .. } => {
+                error.hint.clone()
+            }
+            Self::Link(error) => error.hint(),
+            Self::TlsPort { .. } => Some(ENABLE_TLS.to_owned()),
+            Self::Publish { error: PublishError::QoS { max } } => Some(format!("publish with `-q {max}`")),
+            Self::Publish { error: PublishError::Retain } => Some("publish without `-r`".to_owned()),
+            Self::EmptyStdin => Some("use `-n` to publish an empty message".to_owned()),
+            _ => None,
+        }
     }
 }
 
@@ -104,27 +118,27 @@ pub(crate) fn refused(options: &Options, code: u8, why: Option<&str>) -> Failure
         2 => "identifier rejected",
         3 => "broker unavailable",
         4 => "bad user name or password",
-        5 => "not authorised",
+        5 => "not authorized",
         _ => "unknown reason",
     };
     let who = match (&options.session.username, &options.session.password) {
-        (None, None) => "It wants a user name and password: -u NAME -P PASSWORD",
-        _ => "Check the user name and password (-u, -P), and the client identifier (-i)",
+        (None, None) => "specify a user name and password with `-u NAME -P PASSWORD`",
+        _ => "check the user name (`-u`), password (`-P`) and client ID (`-i`)",
     };
     let hint = match (is_v5, code) {
-        (false, 1) => "Try another version: -V 5, -V 31",
-        (true, 0x84) => "It speaks no MQTT 5.0: try -V 311",
-        (false, 2) | (true, 0x85) => "Name another client identifier: -i ID",
+        (false, 1) => "try a different MQTT version with `-V 5` or `-V 31`",
+        (true, 0x84) => "the broker does not support MQTT 5.0; try `-V 311`",
+        (false, 2) | (true, 0x85) => "specify a different client ID with `-i ID`",
         (false, 4 | 5) | (true, 0x86 | 0x87) => who,
-        (false, 3) | (true, 0x88 | 0x89) => "Try again later, or try another node. `primer health` says why",
+        (false, 3) | (true, 0x88 | 0x89) => {
+            "try again later or connect to another node; run `primer health` for details"
+        }
         _ => "",
     };
-    let mut says = format!("{} refused: {name}", options.server.place());
+    let mut says = format!("{} refused the connection: {name}", options.server.place());
     if let Some(why) = why {
         says = format!("{says} ({why})");
     }
-    if !hint.is_empty() {
-        says = format!("{says}. {hint}");
-    }
-    Failure::Refused { code, says }
+    let hint = (!hint.is_empty()).then(|| hint.to_owned());
+    Failure::Refused { code, says: Diagnostic { message: says, hint } }
 }

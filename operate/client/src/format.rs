@@ -34,7 +34,7 @@ impl Format {
                 ('\\', Some('n')) => Part::Character('\n'),
                 ('\\', Some('t')) => Part::Character('\t'),
                 ('%' | '\\', _) if second != Some(first) => {
-                    return Err(format!("% is followed by % or one of {FIELDS}, and \\ by \\, n or t"));
+                    return Err(format!("% must be followed by % or one of {FIELDS}, and \\ by \\, n or t"));
                 }
                 _ => Part::Character(first),
             });

@@ -19,6 +19,7 @@ mod request;
 mod source;
 mod subscribe;
 
+use primer_diagnostic::Diagnostic;
 use primer_dial::Server;
 
 pub use self::{
@@ -55,9 +56,10 @@ pub fn run(tool: &Tool, broker: Broker, is_json: bool) -> Result<(), Failure> {
     result
 }
 
-/// Prints a warning on stderr, unless `--quiet` is set.
-fn complain(options: &Options, line: &str) {
+/// Prints a warning and its hint on stderr, unless `--quiet` is set.
+fn complain(options: &Options, warning: impl Into<Diagnostic>) {
     if !options.quiet {
-        eprintln!("primer: {line}");
+        let Diagnostic { message, hint } = warning.into();
+        eprintln!("warning: {message}{}", hint.map(|hint| format!("\nhint: {hint}")).unwrap_or_default());
     }
 }

@@ -1,5 +1,6 @@
 //! The connection and the session that the arguments of a client describe.
 
+use primer_diagnostic::{Context, Diagnostic};
 use primer_dial::{Server, url::Url};
 use primer_mqtt::{
     Version, client,
@@ -32,8 +33,8 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Returns the options, or a sentence about those that are missing or do not go together.
-    pub(crate) fn new(tool: &Tool, mut broker: Broker, is_json: bool) -> Result<Self, String> {
+    /// Returns the options, or an error if any are missing or conflict.
+    pub(crate) fn new(tool: &Tool, mut broker: Broker, is_json: bool) -> Result<Self, Diagnostic> {
         let common = tool.common();
         let (mut topics, mut output) = topics_and_output(tool);
         output.format = output.format.or_else(|| is_json.then(Format::json));
@@ -43,7 +44,9 @@ impl Options {
         }
         let only_unsubscribes = matches!(tool, Tool::Subscribe(arguments) if !arguments.unsubscribe.is_empty());
         if topics.is_empty() && !only_unsubscribes {
-            return Err("a topic is missing: give it as the first word, or with -t".to_owned());
+            return Err(
+                Diagnostic::new("no topic specified").with_hint("pass a topic as the first argument or with `-t`")
+            );
         }
 
         let mut properties = PacketProperties::read(&common.property)?;
@@ -80,13 +83,13 @@ fn topics_and_output(tool: &Tool) -> (Vec<String>, Output) {
     (message.topic_word.iter().chain(&message.topic).cloned().collect(), output)
 }
 
-fn take_url(url: &Url, Broker { server, username, password }: &mut Broker) -> Result<(), String> {
+fn take_url(url: &Url, Broker { server, username, password }: &mut Broker) -> Result<(), Diagnostic> {
     let (is_tls, is_websocket) = match &*url.scheme {
         "mqtt" => (false, false),
         "mqtts" => (true, false),
         "ws" => (false, true),
         "wss" => (true, true),
-        other => return Err(format!("-L: {other}:// is not one of mqtt://, mqtts://, ws:// and wss://")),
+        other => return Err(format!("`-L` URL scheme must be mqtt, mqtts, ws or wss, got {other:?}").into()),
     };
     server.host = Some(url.host.clone());
     server.unix = None;
@@ -98,31 +101,33 @@ fn take_url(url: &Url, Broker { server, username, password }: &mut Broker) -> Re
     Ok(())
 }
 
-fn server(common: &Common, mut server: Server) -> Result<Server, &'static str> {
+fn server(common: &Common, mut server: Server) -> Result<Server, Diagnostic> {
     server.websocket |= common.ws || common.ws_path.is_some();
     server.websocket_path.clone_from(&common.ws_path);
     server.proxy.clone_from(&common.proxy);
     server.tls.alpn.clone_from(&common.tls_alpn);
     server.tls.version = common.tls_version.as_ref().map(|version| if version == "tlsv1.2" { 12 } else { 13 });
     if server.proxy.as_ref().is_some_and(|proxy| !["http", "socks5h"].contains(&&*proxy.scheme)) {
-        return Err("--proxy begins with http:// or socks5h://");
+        return Err("`--proxy` must start with http:// or socks5h://".into());
     }
     if server.tls.cert.is_some() && !server.is_tls() {
-        return Err("--cert is for TLS: say whom to trust (--cafile, --capath or --tls-use-os-certs)");
+        return Err(Diagnostic::new("`--cert` requires TLS")
+            .with_hint("enable TLS with `--cafile`, `--capath` or `--tls-use-os-certs`"));
     }
     Ok(server)
 }
 
-fn session(tool: &Tool, broker: &Broker, properties: &PacketProperties) -> Result<client::Options, &'static str> {
+fn session(tool: &Tool, broker: &Broker, properties: &PacketProperties) -> Result<client::Options, Diagnostic> {
     let common = tool.common();
     let needs_v5 = !common.property.is_empty() || common.session_expiry_interval.is_some();
     let usual = if needs_v5 || matches!(tool, Tool::Request(_)) { Version::V5 } else { Version::V311 };
     let version = common.protocol_version.unwrap_or(usual);
     if needs_v5 && !version.is_v5() {
-        return Err("-D and -x need MQTT 5.0: leave out -V");
+        return Err(Diagnostic::new("`-D` and `-x` require MQTT 5.0").with_hint("omit `-V`, or use `-V 5`"));
     }
     if broker.password.is_some() && broker.username.is_none() && !version.is_v5() {
-        return Err("a password needs a user name: -u NAME, or -V 5");
+        return Err(Diagnostic::new("a password requires a user name in MQTT 3.x")
+            .with_hint("specify a user name with `-u NAME`, or use `-V 5`"));
     }
 
     let mut connect_properties = properties.connect.clone();
@@ -154,7 +159,7 @@ fn session(tool: &Tool, broker: &Broker, properties: &PacketProperties) -> Resul
 }
 
 /// Returns 16 random hexadecimal digits.
-fn random_hex() -> Result<String, String> {
-    let number = getrandom::u64().map_err(|error| format!("the system gives no random number: {error}"))?;
+fn random_hex() -> Result<String, Diagnostic> {
+    let number = getrandom::u64().context("failed to get random bytes from the operating system")?;
     Ok(format!("{number:016x}"))
 }

@@ -2,12 +2,13 @@
 
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, str::FromStr};
 
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::codec::properties::{PropertiesBuf, Property};
 
-const KNOWN: &str = "publish and will take content-type, correlation-data, message-expiry-interval, \
-                     payload-format-indicator and response-topic; will takes will-delay-interval; connect takes \
-                     receive-maximum and maximum-packet-size; subscribe takes subscription-identifier; all four take \
-                     user-property NAME VALUE";
+const KNOWN: &str = "supported properties are content-type, correlation-data, message-expiry-interval, \
+                     payload-format-indicator and response-topic (publish, will); will-delay-interval (will); \
+                     receive-maximum and maximum-packet-size (connect); subscription-identifier (subscribe); and \
+                     user-property NAME VALUE (all four)";
 
 /// Properties for each packet.
 #[derive(Debug, Default)]
@@ -20,12 +21,12 @@ pub(crate) struct PacketProperties {
 
 impl PacketProperties {
     /// Reads the words behind all `-D`.
-    pub(crate) fn read(words: &[OsString]) -> Result<Self, String> {
+    pub(crate) fn read(words: &[OsString]) -> Result<Self, Diagnostic> {
         let mut all = Self::default();
         let mut words = words.iter();
         while let Some(packet) = words.next() {
             let mut next =
-                || words.next().ok_or("-D takes a packet, a property and a value, and for user-property two");
+                || words.next().ok_or("`-D` requires PACKET PROPERTY VALUE, or PACKET user-property NAME VALUE");
             let name = next()?.to_string_lossy();
             let value = next()?;
             let packet = packet.to_string_lossy();
@@ -40,27 +41,36 @@ impl PacketProperties {
                 ("connect", "receive-maximum") => Property::ReceiveMaximum(number(value)?),
                 ("connect", "maximum-packet-size") => Property::MaximumPacketSize(number(value)?),
                 ("subscribe", "subscription-identifier") => Property::SubscriptionId(number(value)?),
-                _ => return Err(format!("-D {packet} {name}: {KNOWN}")),
+                _ => {
+                    let error = Diagnostic::new(format!("unsupported `-D` property {name:?} for packet {packet:?}"));
+                    return Err(error.with_hint(KNOWN));
+                }
             };
             let of_packet = match &*packet {
                 "connect" => &mut all.connect,
                 "publish" => &mut all.publish,
                 "subscribe" => &mut all.subscribe,
                 "will" => &mut all.will,
-                _ => return Err(format!("-D {packet}: {KNOWN}")),
+                _ => {
+                    return Err(
+                        format!("`-D` packet must be connect, publish, subscribe or will, got {packet:?}").into()
+                    );
+                }
             };
             if !of_packet.push(&property) {
-                return Err(format!("-D {packet} {name}: the value is too large"));
+                return Err(format!("value of `-D {packet} {name}` is too large").into());
             }
         }
         Ok(all)
     }
 }
 
-fn text(value: &OsString) -> Result<&str, String> {
-    value.to_str().ok_or_else(|| format!("-D: {value:?} is not UTF-8"))
+fn text(value: &OsString) -> Result<&str, Diagnostic> {
+    value.to_str().ok_or_else(|| format!("`-D` value must be valid UTF-8, got {value:?}").into())
 }
 
-fn number<N: FromStr>(value: &OsString) -> Result<N, String> {
-    text(value)?.parse().map_err(|_| format!("-D: {value:?} is no number in the range of the property"))
+fn number<N: FromStr>(value: &OsString) -> Result<N, Diagnostic> {
+    text(value)?
+        .parse()
+        .map_err(|_| format!("`-D` value must be a number within the property's range, got {value:?}").into())
 }

@@ -1,5 +1,6 @@
 //! `primer pub`: publishes messages.
 
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::client::Event;
 use std::future::pending;
 
@@ -125,8 +126,9 @@ async fn next_line(lines: &mut Lines, is_wanted: bool) -> Option<Result<Vec<u8>,
 }
 
 /// Prints the loss of a connection before the client reconnects.
-pub(crate) fn complain_of_loss(options: &Options, why: &str) {
-    complain(options, &format!("the connection to {} was lost: {why}. Connecting again", options.server.place()));
+pub(crate) fn complain_of_loss(options: &Options, why: &Diagnostic) {
+    let message = format!("lost connection to {}: {why}; reconnecting", options.server.place());
+    complain(options, Diagnostic { message, hint: why.hint.clone() });
 }
 
 /// Ends the run if the broker refuses the client; ignores all other events.

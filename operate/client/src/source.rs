@@ -24,8 +24,7 @@ pub(crate) fn load(message: &Message) -> Result<Vec<u8>, Failure> {
     }
     if message.stdin {
         let bytes = read(io::stdin().lock()).map_err(Failure::Stdin)?;
-        let empty = || Failure::Stdin("it is empty; -n publishes no bytes".to_owned());
-        return Some(bytes).filter(|bytes| !bytes.is_empty()).ok_or_else(empty);
+        return Some(bytes).filter(|bytes| !bytes.is_empty()).ok_or(Failure::EmptyStdin);
     }
     Ok(message.payload.clone().or_else(|| message.message.clone()).unwrap_or_default().into_encoded_bytes())
 }
@@ -35,7 +34,7 @@ fn read(from: impl Read) -> Result<Vec<u8>, String> {
     let max = u64::try_from(PAYLOAD_BYTES_MAX).unwrap_or(u64::MAX);
     from.take(max + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     if bytes.len() > PAYLOAD_BYTES_MAX {
-        return Err("it is longer than a message can be, 268,435,455 bytes".to_owned());
+        return Err("payload exceeds the maximum message size of 268,435,455 bytes".to_owned());
     }
     Ok(bytes)
 }

@@ -103,7 +103,7 @@ impl Subscriber<'_> {
             // The connection closes next, and the client reconnects.
             Event::Ended { reason, why } => {
                 let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
-                complain(options, &format!("{} ends the connection: {}{why}", options.server.place(), reason.name()));
+                complain(options, format!("disconnected by {}: {}{why}", options.server.place(), reason.name()));
             }
         }
         Ok(())
@@ -118,7 +118,7 @@ impl Subscriber<'_> {
             return Err(Failure::Denied(refused.join(", ")));
         }
         for one in refused {
-            complain(self.options, &Failure::Denied(one).to_string());
+            complain(self.options, Failure::Denied(one));
         }
         if self.arguments.exit_after_sub {
             self.then = Then::Ends;

@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::Context;
+use primer_diagnostic::Diagnostic;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The janitor as the demo sees it. Dropping the value waits until the directory is gone.
@@ -24,11 +25,13 @@ impl Janitor {
         let mut command = Command::new(program);
         // In a group of its own, the process does not get the terminal's Ctrl-C.
         command.args(["demo", "--janitor"]).process_group(0).stdin(Stdio::piped()).stdout(Stdio::null());
-        let process = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
+        let process = command.spawn().with_context(|| format!("failed to start {}", program.display()))?;
         let janitor = Self { directory: directory_of(process.id())?, process };
         let created = fs::DirBuilder::new().mode(0o700).create(&janitor.directory);
-        created
-            .with_context(|| format!("cannot create {}; TMPDIR names another place", janitor.directory.display()))?;
+        created.with_context(|| {
+            Diagnostic::new(format!("failed to create {}", janitor.directory.display()))
+                .with_hint("set TMPDIR to a writable directory")
+        })?;
         Ok(janitor)
     }
 
@@ -64,7 +67,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     if !directory.exists() {
         return Ok(());
     }
-    fs::remove_dir_all(&directory).with_context(|| format!("cannot remove {}", directory.display()))
+    fs::remove_dir_all(&directory).with_context(|| format!("failed to remove {}", directory.display()))
 }
 
 fn directory_of(janitor: u32) -> io::Result<PathBuf> {

@@ -130,7 +130,10 @@ impl Consumer {
                     client.try_subscribe(&self.filter, QoS::AtLeastOnce)?;
                 }
                 Event::Incoming(Packet::SubAck(ack)) => {
-                    ensure!(matches!(ack.return_codes[..], [SubscribeReasonCode::Success(_)]), "not subscribed");
+                    ensure!(
+                        matches!(ack.return_codes[..], [SubscribeReasonCode::Success(_)]),
+                        "broker rejected the subscription"
+                    );
                     // Nobody waits any more if the start has failed.
                     let _ = subscribed.take().map(|subscribed| subscribed.send(()));
                 }

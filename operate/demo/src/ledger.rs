@@ -92,13 +92,13 @@ impl Ledger {
             let account = &self.accounts[*route as usize];
             let Account { acknowledged, delivered, repeated, .. } = account;
             if !self.is_checked(*route) {
-                return format!("{name:21} {:>13} {delivered:10}  as your rule decides", "");
+                return format!("{name:21} {:>13} {delivered:10}  not checked (custom rule)", "");
             }
             let lost = account.missing().filter(|at| self.is_closed || account.reached > Some(*at + OVERTAKEN)).count();
             let waiting = account.missing().count() - lost;
-            format!("{name:21} {acknowledged:13} {delivered:10} {repeated:9} {waiting:8} {lost:5}")
+            format!("{name:21} {acknowledged:13} {delivered:10} {repeated:11} {waiting:8} {lost:5}")
         };
-        let head = format!("{:21}  acknowledged  delivered  repeated  waiting  lost", "");
+        let head = format!("{:21}  acknowledged  delivered  duplicates  pending  lost", "");
         std::iter::once(head).chain(ROUTES.iter().map(row)).collect()
     }
 

@@ -7,6 +7,7 @@ mod cleanup;
 mod clients;
 mod ledger;
 mod plant;
+mod rule_health;
 mod scenario;
 mod screen;
 mod site;
@@ -22,13 +23,14 @@ use crate::plant::Plant;
 /// Options of `primer demo`.
 #[derive(Debug, clap::Args)]
 pub struct Demo {
-    /// End after this time, such as 30s or 5m. The exit code is 1 if an acknowledged message has not arrived.
+    /// Stop after this long, such as 30s or 5m. Exits with status 1 if an acknowledged message was lost.
     #[arg(long = "for", value_name = "TIME", value_parser = primer_core::quantity::time)]
     duration: Option<Duration>,
-    /// Send the output of `mosquitto_sub -v` in place of the simulated devices: 20 messages a second, in a circle.
+    /// Replay a capture from `mosquitto_sub -v` instead of simulating devices. The capture loops at 20 messages per
+    /// second.
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
-    /// Kill and restart brokers only on a key.
+    /// Only kill and restart brokers when a key is pressed.
     #[arg(long)]
     manual: bool,
     #[arg(long, hide = true)]
@@ -41,7 +43,7 @@ impl Demo {
     /// # Errors
     /// Fails if the plant does not start, or if an acknowledged message has not arrived at the end.
     pub fn run(&self) -> anyhow::Result<()> {
-        let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
+        let runtime = tokio::runtime::Runtime::new().context("failed to start async runtime")?;
         let outcome =
             if self.janitor { runtime.block_on(cleanup::run()) } else { runtime.block_on(self.until_signal()) };
         runtime.shutdown_timeout(Duration::from_secs(1));

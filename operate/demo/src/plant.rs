@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use anyhow::{Context, ensure};
+use primer_diagnostic::Diagnostic;
 
 /// Devices, and the rule for their messages.
 pub(crate) struct Plant {
@@ -51,13 +52,16 @@ impl Plant {
     pub(crate) fn summary(&self) -> String {
         let messages = self.devices.iter().flat_map(|device| &device.messages);
         let topics: BTreeSet<_> = messages.clone().map(|one| &one.topic).collect();
-        format!("The devices repeat {} messages on {} topics.", messages.count(), topics.len())
+        format!("The devices publish a loop of {} messages on {} topics.", messages.count(), topics.len())
     }
 
     /// Reads the output of `mosquitto_sub -v`.
     pub(crate) fn captured(path: &Path) -> anyhow::Result<Self> {
-        let capture = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let advice = || format!("{} is no capture: `mosquitto_sub -v -t '#' > FILE` makes one", path.display());
+        let capture = std::fs::read(path).with_context(|| format!("failed to read {}", path.display()))?;
+        let advice = || {
+            Diagnostic::new(format!("invalid capture file {}", path.display()))
+                .with_hint("record one with `mosquitto_sub -v -t '#' > FILE`")
+        };
         let devices = vec![Device::new("replay", 50, parse(&capture).with_context(advice)?)];
         Ok(Self {
             devices,
@@ -106,13 +110,13 @@ fn parse(capture: &[u8]) -> anyhow::Result<Vec<Reading>> {
         if let Some(reading) = parse_line(line) {
             all.push(reading);
         } else {
-            let payload = &mut all.last_mut().context("the first line is not TOPIC PAYLOAD")?.payload;
+            let payload = &mut all.last_mut().context("first line must have the form TOPIC PAYLOAD")?.payload;
             payload.push(b'\n');
             payload.extend(line);
         }
     }
     all.retain(|one| !one.topic.starts_with('$'));
-    ensure!(!all.is_empty(), "it has no message");
+    ensure!(!all.is_empty(), "no messages found");
     Ok(all)
 }
 

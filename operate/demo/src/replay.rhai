@@ -1,4 +1,4 @@
-// Change this file while the demo runs. The nodes load it within seconds, and keep the old rule if it has an error.
+// Edit this file while the demo is running. The nodes reload it, and keep the old rule if the new one does not compile.
 
 rule("everything", "#", |msg| {
     enqueue("jobs", msg);

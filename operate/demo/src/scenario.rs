@@ -18,8 +18,9 @@ use crate::{
     clients::{Consumer, run_device},
     ledger::{Ledger, Route},
     plant::Plant,
+    rule_health::{Health, Snapshot},
     screen::Screen,
-    site::{CLOUD, FIRST, LOG, SECOND, START_TIMEOUT, Site},
+    site::{Broker, CLOUD, FIRST, LOG, SECOND, START_TIMEOUT, Site},
 };
 
 const TICK: Duration = Duration::from_millis(250);
@@ -27,7 +28,9 @@ const TICK: Duration = Duration::from_millis(250);
 const OUTAGE: Duration = Duration::from_secs(20);
 /// Time without an arrival after which the last count gives up.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
-const KEYS: &str = "Kill or start: 1, 2 a node, u the uplink.  d: dashboard link.  q: quit";
+/// Time between two checks of an edited rule.
+const RULE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const KEYS: &str = "1, 2: kill/restart a node   u: kill/restart the uplink   d: dashboard link   q: quit";
 
 pub(crate) struct Show {
     devices: JoinSet<()>,
@@ -37,14 +40,25 @@ pub(crate) struct Show {
     ledger: Arc<Mutex<Ledger>>,
     /// Text of the rule's file at the last look.
     rule: String,
+    /// The last edit of the rule, until it is reported as failing.
+    edit: Option<Edit>,
     duration: Option<Duration>,
     is_manual: bool,
+    /// Process for which the last dashboard link was created.
+    dashboard_pid: Option<u32>,
+}
+
+struct Edit {
+    /// Counters right after the rule was loaded.
+    baseline: Snapshot,
+    checked_at: Instant,
+    is_reported_active: bool,
 }
 
 impl Show {
     pub(crate) async fn start(plant: Plant, duration: Option<Duration>, is_manual: bool) -> anyhow::Result<Self> {
         let mut screen = Screen::open()?;
-        screen.say("Starting two nodes in a cluster, and a cloud broker behind their bridge ...")?;
+        screen.say("Starting a two-node cluster, bridged to a cloud broker...")?;
         screen.say(&plant.summary())?;
         let site = Site::start(&plant).await?;
         let ledger = Arc::default();
@@ -56,7 +70,18 @@ impl Show {
             ports.rotate_left(1);
         }
         let rule = plant.rule.to_owned();
-        let mut show = Self { devices, _consumers: consumers, site, screen, ledger, rule, duration, is_manual };
+        let mut show = Self {
+            devices,
+            _consumers: consumers,
+            site,
+            screen,
+            ledger,
+            rule,
+            edit: None,
+            duration,
+            is_manual,
+            dashboard_pid: None,
+        };
         show.introduce().await?;
         Ok(show)
     }
@@ -75,7 +100,9 @@ impl Show {
                 next_outage = Instant::now() + 2 * outage;
             }
             self.tend_brokers((!self.is_manual).then_some(outage))?;
+            self.follow_dashboard().await?;
             self.notice_edit().await?;
+            self.check_rule().await?;
             let mut lines = self.ledger.lock().table();
             if self.screen.has_keys() {
                 lines.extend([String::new(), KEYS.to_owned()]);
@@ -113,7 +140,7 @@ impl Show {
             String::new(),
             format!("Watch      mosquitto_sub -h 127.0.0.1 -p {port} -v -t '#'"),
             format!(r#"Publish    mosquitto_pub -h 127.0.0.1 -p {port} -q 1 -t plant/9/temp -m '{{"celsius":99}}'"#),
-            format!("           (`{program} sub` and `pub` take the same options)"),
+            format!("           (`{program} sub` and `pub` accept the same options)"),
             format!("Status     {program} status -p {port}"),
             format!("Edit       {}", self.site.rule_file.display()),
         ]);
@@ -121,7 +148,24 @@ impl Show {
         self.print_link().await
     }
 
+    /// Prints a link to a running node after the node that served the dashboard was killed. Sign-in sessions exist only
+    /// in that node's memory, so the old one is not valid anywhere, even after a restart.
+    async fn follow_dashboard(&mut self) -> anyhow::Result<()> {
+        let is_running = self.site.brokers.iter().filter_map(Broker::pid).any(|pid| Some(pid) == self.dashboard_pid);
+        let node = self.site.live_node();
+        if is_running || self.site.brokers[node].pid().is_none() {
+            return Ok(());
+        }
+        // The node may still be starting, in which case the next tick tries again.
+        let Ok(link) = self.site.run(node, "dashboard").await else { return Ok(()) };
+        let Broker { name, .. } = self.site.brokers[node];
+        self.dashboard_pid = self.site.brokers[node].pid();
+        let note = format!("The node that served the dashboard has stopped. Open this link to continue on {name}:");
+        Ok(self.screen.say(&format!("{note}\nDashboard  {link}"))?)
+    }
+
     async fn print_link(&mut self) -> anyhow::Result<()> {
+        self.dashboard_pid = self.site.brokers[self.site.live_node()].pid();
         let link = self.site.run(self.site.live_node(), "dashboard").await.unwrap_or_else(|error| error.to_string());
         Ok(self.screen.say(&format!("Dashboard  {link}"))?)
     }
@@ -132,15 +176,18 @@ impl Show {
 
     fn kill(&mut self, index: usize) -> anyhow::Result<()> {
         self.site.kill(index);
-        let effect =
-            if index == CLOUD { "the bridge keeps its messages" } else { "the other node takes over in seconds" };
+        let effect = if index == CLOUD {
+            "the bridge buffers messages until it is back"
+        } else {
+            "the other node will take over within seconds"
+        };
         Ok(self.screen.say(&format!("kill -9 {}: {effect}", self.site.brokers[index].name))?)
     }
 
     fn restart(&mut self, index: usize) -> anyhow::Result<()> {
         self.site.spawn(index)?;
         let broker = &self.site.brokers[index];
-        Ok(self.screen.say(&format!("{} starts again, pid {}", broker.name, broker.pid().unwrap_or_default()))?)
+        Ok(self.screen.say(&format!("restarted {}, pid {}", broker.name, broker.pid().unwrap_or_default()))?)
     }
 
     /// Reports the brokers that somebody else has ended, and restarts those that have been down for `outage`.
@@ -149,7 +196,11 @@ impl Show {
             let has_died = self.site.has_died(index);
             let broker = &self.site.brokers[index];
             if has_died {
-                self.screen.say(&format!("{} has ended: see {}", broker.name, broker.log_file().display()))?;
+                self.screen.say(&format!(
+                    "{} exited unexpectedly; see {}",
+                    broker.name,
+                    broker.log_file().display()
+                ))?;
             }
             if broker.down_since.zip(outage).is_some_and(|(since, outage)| since.elapsed() >= outage) {
                 self.restart(index)?;
@@ -158,7 +209,7 @@ impl Show {
         Ok(())
     }
 
-    /// Tells the visitor whether an edit of the rule is sound.
+    /// Loads an edit of the rule, and tells the visitor whether it compiles.
     async fn notice_edit(&mut self) -> anyhow::Result<()> {
         let rule = fs::read_to_string(&self.site.rule_file).unwrap_or_default();
         if rule == self.rule {
@@ -170,16 +221,48 @@ impl Show {
         let is_rejected = reloaded.as_ref().is_err_and(|error| error.to_string().contains(".rhai:"));
         self.ledger.lock().has_own_rule |= !is_rejected;
         let news = match reloaded {
-            Ok(_) if self.rule.trim().is_empty() => "There is no rule any more".to_owned(),
-            Ok(_) => "Your rule is active".to_owned(),
-            Err(error) => format!("Your rule is not active:\n{error}"),
+            Ok(_) if self.rule.trim().is_empty() => {
+                self.edit = None;
+                "Your rule was removed".to_owned()
+            }
+            Ok(_) => {
+                if self.site.live_node() != SECOND {
+                    // Otherwise calls of the old rule on the second node could be counted. That node may be down.
+                    let _ = self.site.run(SECOND, "rule reload").await;
+                }
+                let baseline = Snapshot::take(&self.site).await;
+                self.edit = Some(Edit { baseline, checked_at: Instant::now(), is_reported_active: false });
+                "Loaded your rule; waiting for matching messages...".to_owned()
+            }
+            Err(error) => format!("Your rule was not loaded:\n{error}"),
         };
         Ok(self.screen.say(&news)?)
     }
 
+    /// Tells the visitor once that the edited rule handles messages, and once that it fails.
+    async fn check_rule(&mut self) -> anyhow::Result<()> {
+        let Some(edit) = self.edit.as_mut().filter(|edit| edit.checked_at.elapsed() >= RULE_CHECK_INTERVAL) else {
+            return Ok(());
+        };
+        let health = Snapshot::take(&self.site).await.health_since(&edit.baseline);
+        edit.checked_at = Instant::now();
+        match health {
+            Health::Failing { rule, error } => {
+                self.edit = None;
+                self.screen.say(&format!("Your rule {rule:?} is failing: {error}"))?;
+            }
+            Health::Working if !edit.is_reported_active => {
+                edit.is_reported_active = true;
+                self.screen.say("Your rule is active")?;
+            }
+            Health::Working | Health::Unknown => {}
+        }
+        Ok(())
+    }
+
     /// Stops the devices, and waits with all brokers running for as long as messages arrive.
     async fn count(mut self) -> anyhow::Result<()> {
-        self.screen.say("The devices stop, and the last messages arrive ...")?;
+        self.screen.say("Stopping the devices and waiting for the remaining messages...")?;
         self.ledger.lock().is_closing = true;
         // A device without a broker is stopped in the middle of its message.
         let _ = timeout(Duration::from_secs(3), std::mem::take(&mut self.devices).join_all()).await;
@@ -200,14 +283,14 @@ impl Show {
         self.screen.say(&format!("\n{}\n", ledger.table().join("\n")))?;
         ensure!(
             ledger.missing() == 0,
-            "{} deliveries of acknowledged messages are missing, after {SETTLE_TIMEOUT:?} of waiting",
+            "{} acknowledged messages were still undelivered after {SETTLE_TIMEOUT:?}",
             ledger.missing()
         );
-        ensure!(!ledger.is_empty(), "the brokers have acknowledged no message");
+        ensure!(!ledger.is_empty(), "the brokers did not acknowledge any messages");
         let verdict = if ledger.has_own_rule {
-            "The log and the bridge lost nothing. The ledger cannot check your own rule."
+            "No messages were lost in the log or the bridge. The output of your rule was not checked."
         } else {
-            "Nothing was lost."
+            "No messages were lost."
         };
         Ok(self.screen.say(verdict)?)
     }
@@ -227,7 +310,7 @@ async fn start_consumers(site: &Site, queue: &str, ledger: &Arc<Mutex<Ledger>>) 
         tasks.spawn(Consumer { name, route, filter, ports }.run(Arc::clone(ledger), sender));
         timeout(START_TIMEOUT, subscribed)
             .await
-            .with_context(|| format!("the client {name} could not subscribe"))??;
+            .with_context(|| format!("client {name:?} timed out while subscribing"))??;
     }
     Ok(tasks)
 }

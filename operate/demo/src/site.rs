@@ -48,7 +48,7 @@ pub(crate) struct Broker {
 impl Site {
     /// Starts the brokers, and sets them up with the commands that an operator would give.
     pub(crate) async fn start(plant: &Plant) -> anyhow::Result<Self> {
-        let program = std::env::current_exe().context("cannot find the program")?;
+        let program = std::env::current_exe().context("failed to locate the primer binary")?;
         let janitor = Janitor::start(&program)?;
         let rules = janitor.directory.join("rules");
         fs::create_dir(&rules)?;
@@ -61,7 +61,10 @@ impl Site {
         }
         site.add("cloud", "")?;
         let invitation = site.insist(FIRST, "cluster invite").await?;
-        let line = invitation.split_whitespace().find(|word| word.contains('@')).context("no invitation")?;
+        let line = invitation
+            .split_whitespace()
+            .find(|word| word.contains('@'))
+            .context("`primer cluster invite` did not print an invitation")?;
         site.insist(SECOND, &format!("cluster join {line}")).await?;
         site.insist(FIRST, "cluster ready").await?;
         site.insist(CLOUD, "queue ls").await?;
@@ -84,9 +87,9 @@ impl Site {
         let mut command = self.command();
         let broker = &mut self.brokers[index];
         let log = File::options().create(true).append(true).open(broker.log_file());
-        let log = log.with_context(|| format!("cannot write {}", broker.log_file().display()))?;
+        let log = log.with_context(|| format!("failed to open {}", broker.log_file().display()))?;
         command.arg("serve").current_dir(&broker.directory).stdout(Stdio::null()).stderr(log);
-        broker.process = Some(command.spawn().with_context(|| format!("cannot start {}", broker.name))?);
+        broker.process = Some(command.spawn().with_context(|| format!("failed to start {}", broker.name))?);
         broker.down_since = None;
         self.janitor.watch(self.brokers.iter().filter_map(Broker::pid));
         Ok(())
@@ -133,11 +136,11 @@ impl Site {
         loop {
             let outcome = self.run(index, words).await;
             if outcome.is_ok() || Instant::now() >= end {
-                return outcome.with_context(|| format!("`primer {words}` has failed"));
+                return outcome.with_context(|| format!("`primer {words}` failed"));
             }
             if self.has_died(index) {
                 let broker = &self.brokers[index];
-                bail!("{} did not start:\n{}", broker.name, fs::read_to_string(broker.log_file())?);
+                bail!("{} failed to start:\n{}", broker.name, fs::read_to_string(broker.log_file())?);
             }
             sleep(Duration::from_millis(100)).await;
         }

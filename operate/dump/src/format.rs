@@ -300,11 +300,11 @@ impl<'de> Deserialize<'de> for Base64<'_> {
             type Value = Vec<u8>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a text in base64")
+                f.write_str("a base64 string")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Vec<u8>, E> {
-                STANDARD.decode(text).map_err(|error| E::custom(format!("no base64: {error}")))
+                STANDARD.decode(text).map_err(|error| E::custom(format!("invalid base64: {error}")))
             }
         }
         deserializer.deserialize_str(Visitor).map(|bytes| Self(Cow::Owned(bytes)))

@@ -129,13 +129,13 @@ impl Importer {
     }
 
     pub(super) fn session(&mut self, session: &Session<'_>) -> Result<(), LineError> {
-        const CLIENT_ID: &str = "a client identifier of 1 to 65,535 bytes without control characters, once in a dump";
+        const CLIENT_ID: &str = "a unique client ID of 1 to 65,535 bytes without control characters";
         let client_id = &*session.client_id;
         if client_id.is_empty() || client_id.len() > usize::from(u16::MAX) || !text::is_clean(client_id) {
-            return Err(line_error("no client has this client_id", CLIENT_ID));
+            return Err(line_error("invalid client ID", CLIENT_ID));
         }
         if self.has_session(client_id) {
-            return Err(line_error(format!("the session of {client_id:?} was there before"), CLIENT_ID));
+            return Err(line_error(format!("duplicate session {client_id:?}"), CLIENT_ID));
         }
         let mut entries: Vec<StoreEntry> = Vec::new();
         let expiry_s = session.expiry_s.unwrap_or(SESSION_NEVER_EXPIRES);
@@ -173,7 +173,7 @@ impl Importer {
         let topic = &*message.topic;
         let properties = content(topic, &message.properties)?;
         if message.to.is_empty() {
-            return Err(line_error("the message goes nowhere", TO));
+            return Err(line_error("message has no destination", TO));
         }
         let mut destinations = Destinations::default();
         let ticket = Arc::new(Ticket::new());
@@ -205,10 +205,9 @@ impl Importer {
     ) -> Result<(QueueId, u64, Vec<u8>), LineError> {
         match one {
             Destination::Session { client_id, position, qos, retain, ids, share, .. } => {
-                const KNOWN: &str = "a session that has a line before its messages";
+                const KNOWN: &str = "the session to be defined before its messages";
                 let target = self.sessions.get_mut(&**client_id);
-                let target =
-                    target.ok_or_else(|| line_error(format!("there is no session of {client_id:?}"), KNOWN))?;
+                let target = target.ok_or_else(|| line_error(format!("unknown session {client_id:?}"), KNOWN))?;
                 target.lowest = target.lowest.min(*position);
                 let share = share
                     .as_ref()
@@ -218,9 +217,9 @@ impl Importer {
                 Ok((target.queue, *position, note))
             }
             Destination::Queue(place) => {
-                const KNOWN: &str = "a queue that has a line before its messages";
+                const KNOWN: &str = "the queue to be defined before its messages";
                 let target = self.queues.get_mut(&*place.name);
-                let target = target.ok_or_else(|| line_error(format!("there is no queue {:?}", place.name), KNOWN))?;
+                let target = target.ok_or_else(|| line_error(format!("unknown queue {:?}", place.name), KNOWN))?;
                 target.take(place, changes)
             }
             Destination::Retained { position, qos, .. } => {
@@ -282,7 +281,7 @@ impl Importer {
             return Ok(());
         }
         let refusal = self.store.admits().err();
-        let says = refusal.map_or_else(|| "the disk does not take writes".to_owned(), |refusal| refusal.to_string());
+        let says = refusal.map_or_else(|| "disk is not writable".to_owned(), |refusal| refusal.to_string());
         Err(DumpError::Refused { says })
     }
 
@@ -314,23 +313,23 @@ impl Importer {
 
     /// Checks a queue, together with the existing queue of the same name.
     pub(super) fn check_queue(&self, queue: &Queue, there: Option<&Queue>) -> Result<(), LineError> {
-        const ONCE: &str = "a name of a queue, once in a dump";
+        const ONCE: &str = "a valid, unique queue name";
         let of = &queue.name;
         if let Err(error) = name::check(of)
             && !name::is_internal(of)
         {
-            return Err(line_error(format!("no queue is called {of:?}: {error}"), ONCE));
+            return Err(line_error(format!("invalid queue name {of:?}: {error}"), ONCE));
         }
         if self.queues.contains_key(&**of) {
-            return Err(line_error(format!("the queue {of:?} was there before"), ONCE));
+            return Err(line_error(format!("duplicate queue {of:?}"), ONCE));
         }
         if let Some(Err(error)) = queue.definition.as_ref().map(primer::Definition::check) {
-            return Err(line_error(format!("the definition of the queue {of:?}: {error}"), "a definition of a queue"));
+            return Err(line_error(format!("invalid settings for queue {of:?}: {error}"), "a valid queue definition"));
         }
         check_position(queue.next)?;
         queue.ids.iter().try_for_each(|id| check_position(id.position))?;
         if queue.ids.iter().any(|id| id.id.0.is_empty()) {
-            return Err(line_error(format!("the queue {of:?} has an empty identifier"), "1 byte or more"));
+            return Err(line_error(format!("empty message ID in queue {of:?}"), "at least 1 byte"));
         }
         check_groups(queue, there)
     }
@@ -395,26 +394,26 @@ impl Importer {
 
     /// Checks the limits of a table, and that its name and keys are unique.
     pub(super) fn check_table(&self, table: &Table<'_>) -> Result<(), LineError> {
-        const ONCE: &str = "a name of 255 bytes at most, once in a dump";
+        const ONCE: &str = "a unique name of at most 255 bytes";
         let name = &*table.name;
         if name.len() > TABLE_NAME_BYTES_MAX {
-            return Err(line_error(format!("a table with a name of {} bytes", name.len()), ONCE));
+            return Err(line_error(format!("table name is {} bytes long", name.len()), ONCE));
         }
         if self.has_table(name) {
-            return Err(line_error(format!("the table {name:?} was there before"), ONCE));
+            return Err(line_error(format!("duplicate table {name:?}"), ONCE));
         }
         let mut keys: HashSet<&str> = HashSet::with_capacity(table.entries.len());
         for Entry { key, value } in &table.entries {
             check_entry(name, key, &value.0)?;
             if !keys.insert(key) {
-                let says = format!("the key {key:?} of the table {name:?} was there before");
-                return Err(line_error(says, "a key, once in a table"));
+                let says = format!("duplicate key {key:?} in table {name:?}");
+                return Err(line_error(says, "unique keys"));
             }
         }
         let bytes = table.bytes();
         if bytes > TABLE_BYTES_MAX {
-            let says = format!("the table {name:?} has {bytes} bytes");
-            return Err(line_error(says, "8,388,608 at most, keys and values together"));
+            let says = format!("table {name:?} is too large ({bytes} bytes)");
+            return Err(line_error(says, "at most 8,388,608 bytes of keys and values"));
         }
         Ok(())
     }
@@ -439,8 +438,8 @@ impl Importer {
         row.check()?;
         let Row { table, key, value } = row;
         if self.has_row(row) {
-            let says = format!("the row {key:?} of the table {table:?} was there before");
-            return Err(line_error(says, "a key, once in a table"));
+            let says = format!("duplicate row {key:?} in table {table:?}");
+            return Err(line_error(says, "unique keys"));
         }
         let (name, mut target) = self.keyed_tables.remove_entry(&**table).unwrap_or_else(|| {
             ((**table).into(), KeyedTarget { queue: self.define(keyed_name(table)), keys: HashSet::new() })
@@ -484,12 +483,12 @@ impl QueueTarget {
     /// Adds a message, and returns its queue, position and note. For each group that has settled the message, adds a
     /// change to `changes`.
     fn take(&mut self, place: &QueuePlace, changes: &mut Vec<Change>) -> Result<(QueueId, u64, Vec<u8>), LineError> {
-        const ONCE: &str = "one message at a position";
+        const ONCE: &str = "one message per position";
         check_position(place.position)?;
         let position = place.position.saturating_add(self.offset);
         let note = note(place)?;
         if self.used.contains(position) {
-            let says = format!("a second message at position {} of the queue {:?}", place.position, place.name);
+            let says = format!("duplicate message at position {} in queue {:?}", place.position, place.name);
             return Err(line_error(says, ONCE));
         }
         self.used.insert(position, position);
@@ -538,26 +537,27 @@ fn is_durable(store: &Store, commit: CommitId) -> bool {
 
 fn qos(number: impl Into<u32>) -> Result<QoS, LineError> {
     let number = number.into();
-    schema::qos_from(number).ok_or_else(|| line_error(format!("QoS {number}"), "0, 1 or 2"))
+    schema::qos_from(number).ok_or_else(|| line_error(format!("invalid QoS {number}"), "0, 1 or 2"))
 }
 
 fn packet_id(number: u16) -> Result<PacketId, LineError> {
-    PacketId::new(number).ok_or_else(|| line_error("packet identifier 0", "1 to 65,535"))
+    PacketId::new(number).ok_or_else(|| line_error("invalid packet identifier 0", "1 to 65,535"))
 }
 
 fn identity(record: &IdentityRecord) -> Result<Identity, LineError> {
-    record.to_identity().ok_or_else(|| line_error(format!("the address {:?}", record.address), "an IP address"))
+    record.to_identity().ok_or_else(|| line_error(format!("invalid address {:?}", record.address), "an IP address"))
 }
 
 fn check_subscription(filter: &str, record: &SubscriptionRecord) -> Result<(), LineError> {
     if let Err(error) = topic::check_filter(filter) {
-        return Err(line_error(format!("the filter {filter:?} {error}"), "a topic filter"));
+        return Err(line_error(format!("invalid filter {filter:?}: {error}"), "a topic filter"));
     }
     if record.id.is_some_and(|id| id == 0 || id > primer_mqtt::limits::VARINT_MAX) {
-        return Err(line_error("a subscription identifier that no client can give", "1 to 268,435,455"));
+        return Err(line_error("invalid subscription identifier", "1 to 268,435,455"));
     }
     if record.options().is_none() {
-        let says = format!("QoS {} with retain_handling {}", record.qos, record.retain_handling);
+        let says =
+            format!("invalid subscription options (QoS {}, retain_handling {})", record.qos, record.retain_handling);
         return Err(line_error(says, "0, 1 or 2 for each"));
     }
     Ok(())
@@ -577,9 +577,9 @@ fn will(one: &Will<'_>) -> Result<Box<[u8]>, LineError> {
 
 /// Checks a topic, and encodes properties.
 pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, LineError> {
-    const PROPERTIES: &str = "properties that a PUBLISH of MQTT 5.0 may have";
+    const PROPERTIES: &str = "valid MQTT 5.0 PUBLISH properties";
     if let Err(error) = topic::check_topic(topic) {
-        return Err(line_error(format!("the topic {topic:?} {error}"), "a topic name"));
+        return Err(line_error(format!("invalid topic {topic:?}: {error}"), "a topic name"));
     }
     let mut all: Vec<Property<'_>> = Vec::new();
     all.extend(given.payload_format.map(Property::PayloadFormat));
@@ -593,7 +593,7 @@ pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, Li
     all.extend(user.iter().map(|(name, value)| Property::UserProperty(name, value)));
     let mut encoded = PropertiesBuf::new();
     if !all.iter().all(|property| encoded.push(property)) {
-        return Err(line_error("a property is longer than 65,535 bytes", PROPERTIES));
+        return Err(line_error("property exceeds 65,535 bytes", PROPERTIES));
     }
     let bytes = encoded.as_properties().as_bytes();
     match properties::Properties::of_message(bytes) {
@@ -650,26 +650,26 @@ fn wants(queue: &Queue, groups: &BTreeMap<String, QueueId>) -> Vec<Wants> {
 }
 
 fn check_groups(queue: &Queue, there: Option<&Queue>) -> Result<(), LineError> {
-    const GROUP: &str = "a name of a group, once in a queue";
+    const GROUP: &str = "a valid group name that is unique within the queue";
     let mut names: HashSet<&str> = HashSet::new();
     for group in &queue.groups {
         if let Err(error) = name::check_group(&group.name) {
-            return Err(line_error(format!("no group is called {:?}: {error}", group.name), GROUP));
+            return Err(line_error(format!("invalid group name {:?}: {error}", group.name), GROUP));
         }
         if !names.insert(&group.name) {
-            return Err(line_error(format!("the group {:?} was there before", group.name), GROUP));
+            return Err(line_error(format!("duplicate group {:?}", group.name), GROUP));
         }
         check_position(group.from)?;
         group.deliveries.iter().try_for_each(|(position, _)| check_position(*position))?;
         if group.done.iter().any(|(first, last)| first > last) {
-            let says = format!("the group {:?} is done with a stretch that ends before it begins", group.name);
-            return Err(line_error(says, "its first and its last position"));
+            let says = format!("group {:?} has an acknowledged range that ends before it starts", group.name);
+            return Err(line_error(says, "[first, last] in ascending order"));
         }
     }
     names.extend(there.iter().flat_map(|there| &there.groups).map(|group| &*group.name));
     if names.len() > GROUPS_MAX {
-        let says = format!("the queue {:?} would have {} groups", queue.name, names.len());
-        return Err(line_error(says, "64 at most, with those that are there"));
+        let says = format!("queue {:?} would have {} groups", queue.name, names.len());
+        return Err(line_error(says, "at most 64, including existing groups"));
     }
     Ok(())
 }
@@ -678,17 +678,20 @@ fn check_position(position: u64) -> Result<(), LineError> {
     if position < POSITION_MAX {
         return Ok(());
     }
-    Err(line_error(format!("position {position}"), "a position below 2^62"))
+    Err(line_error(format!("invalid position {position}"), "a position below 2^62"))
 }
 
 fn note(place: &QueuePlace) -> Result<Vec<u8>, LineError> {
     if place.priority > PRIORITY_MAX {
-        return Err(line_error(format!("priority {}", place.priority), "0 to 9"));
+        return Err(line_error(format!("invalid priority {}", place.priority), "0 to 9"));
     }
     let dead = place.dead.as_ref().map(|dead| {
         let known = queues::REASONS.iter().find(|reason| **reason == dead.reason);
         let reason = known.ok_or_else(|| {
-            line_error(format!("the reason {:?}", dead.reason), "`rejected`, `max_deliveries`, `overflow` or `rule`")
+            line_error(
+                format!("unknown dead-letter reason {:?}", dead.reason),
+                "`rejected`, `max_deliveries`, `overflow` or `rule`",
+            )
         })?;
         Ok(DeadLetter {
             queue: (*dead.queue).into(),
@@ -708,7 +711,7 @@ fn note(place: &QueuePlace) -> Result<Vec<u8>, LineError> {
         dead: dead.transpose()?,
         user: place.user.as_deref().map(Into::into),
         sent: match place.sent {
-            Some(Sent { qos: 3.., .. }) => return Err(line_error("a QoS above 2".to_owned(), "0 to 2")),
+            Some(Sent { qos: 3.., .. }) => return Err(line_error("invalid QoS".to_owned(), "0, 1 or 2")),
             Some(Sent { qos, retain, hops }) => primer::internal::frontend::Sent { qos, retain, hops },
             None => primer::internal::frontend::Sent::default(),
         },

@@ -18,23 +18,20 @@ impl Row<'_> {
     pub(super) fn check(&self) -> Result<(), LineError> {
         let Self { table, key, value } = self;
         if table.len() > TABLE_NAME_BYTES_MAX {
-            return Err(line_error(
-                format!("a row of a table with a name of {} bytes", table.len()),
-                "255 bytes at most",
-            ));
+            return Err(line_error(format!("table name is {} bytes long", table.len()), "at most 255 bytes"));
         }
         if table.contains('\0') {
-            return Err(line_error(format!("a row of the table {table:?}"), "a name without U+0000"));
+            return Err(line_error(format!("invalid table name {table:?}"), "a name without U+0000"));
         }
         if key.len() > TABLE_KEY_BYTES_MAX {
             return Err(line_error(
-                format!("the table {table:?} has a key of {} bytes", key.len()),
-                "1,024 bytes at most",
+                format!("key in table {table:?} is {} bytes long", key.len()),
+                "at most 1,024 bytes",
             ));
         }
         if value.0.len() > VALUE_BYTES_MAX {
-            let says = format!("the value of {key:?} in the table {table:?} has {} bytes", value.0.len());
-            return Err(line_error(says, "1,048,576 at most"));
+            let says = format!("value of key {key:?} in table {table:?} is {} bytes long", value.0.len());
+            return Err(line_error(says, "at most 1,048,576 bytes"));
         }
         Ok(())
     }

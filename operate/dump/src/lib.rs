@@ -33,6 +33,7 @@ mod union;
 use std::{io, path::PathBuf};
 
 use primer::internal::storage::{FolderError, OpenError};
+use primer_diagnostic::Hint;
 
 pub use self::{
     csv_export::CsvExport,
@@ -66,13 +67,13 @@ pub struct Progress {
 #[non_exhaustive]
 pub enum DumpError {
     /// A merge would have to unite two logs.
-    #[error("the dump and the data directory both have a log {name:?}, and offsets cannot be merged: remove one")]
+    #[error("cannot merge log {name:?} because it exists in both the backup and the data directory")]
     LogTwice {
         /// Name of the log.
         name: String,
     },
     /// The directory contains no store.
-    #[error("there is no store in {}: name the directory that `primer serve --data` has", directory.display())]
+    #[error("no store found in {}", directory.display())]
     NoStore {
         /// The directory.
         directory: PathBuf,
@@ -81,7 +82,7 @@ pub enum DumpError {
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// The store in the data directory does not open.
-    #[error("cannot open the data directory {}", directory.display())]
+    #[error("failed to open data directory {}", directory.display())]
     Open {
         /// The data directory.
         directory: PathBuf,
@@ -92,13 +93,13 @@ pub enum DumpError {
     #[error(transparent)]
     Store(OpenError),
     /// A backup of a cluster comes as a stream, or to a function that reads one dump.
-    #[error("this is a backup of a cluster, which is read several times: give it to `primer restore` as a file")]
+    #[error("a cluster backup cannot be read as a stream")]
     OfCluster,
     /// The dump cannot be written.
-    #[error("cannot write the dump: {0}")]
+    #[error("failed to write backup: {0}")]
     Write(io::Error),
     /// The dump cannot be read.
-    #[error("cannot read the dump after line {line}")]
+    #[error("failed to read backup after line {line}")]
     Read {
         /// Number of the last line that was read.
         line: u64,
@@ -106,15 +107,14 @@ pub enum DumpError {
         source: io::Error,
     },
     /// The file is not a dump.
-    #[error("this is no dump of Primer: line 1 is {says}; expected {{\"primer_dump\":{{...}}}}")]
+    #[error("not a Primer backup: first line must be {{\"primer_dump\":{{...}}}}, got {says}")]
     NoDump {
         /// Description of the first line.
         says: String,
     },
     /// Another version of Primer has written the dump.
     #[error(
-        "the dump has format {found}, and this version of Primer reads only the formats {} and {}: restore it with \
-         the version that its first line names",
+        "unsupported backup format {found} (this version supports formats {} and {})",
         format::FORMAT,
         format::FORMAT_OF_PARTS
     )]
@@ -123,7 +123,7 @@ pub enum DumpError {
         found: u64,
     },
     /// A line is invalid.
-    #[error("line {line} of the dump: {says}; expected {expected}")]
+    #[error("invalid backup at line {line}: {says}; expected {expected}")]
     Line {
         /// Number of the line, from 1.
         line: u64,
@@ -133,13 +133,13 @@ pub enum DumpError {
         expected: String,
     },
     /// The last line is missing.
-    #[error("the dump is cut off: it ends after line {line}, without its last line, {{\"end\":{{...}}}}; get it anew")]
+    #[error("backup is truncated after line {line}: end marker is missing")]
     CutOff {
         /// Number of the last line in the file.
         line: u64,
     },
     /// The checksum of the lines is wrong.
-    #[error("the dump was altered: its lines have the checksum {found}, its last line says {says}; get it anew")]
+    #[error("backup is corrupt: checksum is {found}, expected {says}")]
     Altered {
         /// Checksum of the lines in the file.
         found: String,
@@ -147,7 +147,7 @@ pub enum DumpError {
         says: String,
     },
     /// The number of lines of a kind is wrong.
-    #[error("the dump was altered: it has {found} {what}, its last line says {says}; get it anew")]
+    #[error("backup is corrupt: found {found} {what}, expected {says}")]
     Count {
         /// Kind of the lines.
         what: &'static str,
@@ -158,8 +158,8 @@ pub enum DumpError {
     },
     /// The data directory is not empty.
     #[error(
-        "the data directory {} is not empty: it has {rows} rows about devices, {sessions} sessions, {queues} queues, \
-         {tables} tables and {messages} messages; choose another one, or add to it with --merge",
+        "data directory {} is not empty ({sessions} sessions, {queues} queues, {tables} tables, {rows} device rows, \
+         {messages} messages)",
         directory.display()
     )]
     NotEmpty {
@@ -178,8 +178,7 @@ pub enum DumpError {
     },
     /// The existing store is damaged, and a restore would lose the damaged parts.
     #[error(
-        "the store in {} is damaged, and what is damaged of it would be lost: start the broker on it once, which sets \
-         damaged files aside, or restore into another directory",
+        "store in {} is corrupt, and restoring into it would discard the corrupt data",
         directory.display()
     )]
     Damaged {
@@ -187,17 +186,46 @@ pub enum DumpError {
         directory: PathBuf,
     },
     /// The new store accepts no more data.
-    #[error("the new store takes no more: {says}; give it more with --disk-limit, or make room on the disk")]
+    #[error("failed to write to the new store: {says}")]
     Refused {
         /// Reason of the refusal.
         says: String,
     },
     /// The new store cannot be created, or cannot replace the old one.
-    #[error("cannot make the new store in {}", directory.display())]
+    #[error("failed to create the new store in {}", directory.display())]
     Build {
         /// The data directory.
         directory: PathBuf,
         /// Error of the system.
         source: io::Error,
     },
+}
+
+impl Hint for DumpError {
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::LogTwice { name } => {
+                return Some(format!(
+                    "delete the existing log with `primer log rm {name}`, or restore into another directory"
+                ));
+            }
+            Self::NoStore { .. } => "specify the directory that was passed to `primer serve --data DIR`",
+            Self::OfCluster => "save the backup to a file and pass that file to `primer restore`",
+            Self::UnknownFormat { .. } => "restore the backup with the Primer version named in its first line",
+            Self::CutOff { .. } | Self::Altered { .. } | Self::Count { .. } => {
+                "copy the file again, or create a new backup"
+            }
+            Self::NotEmpty { .. } => "choose another directory, or use `--merge` to add to this one",
+            Self::Damaged { .. } => {
+                "start the broker once to set the corrupt files aside, or restore into another directory"
+            }
+            Self::Refused { .. } => "raise `--disk-limit`, or free up disk space",
+            Self::Folder(error) => return error.hint(),
+            Self::Open { source: error, .. } | Self::Store(error) => return error.hint(),
+            Self::Write(_) | Self::Read { .. } | Self::NoDump { .. } | Self::Line { .. } | Self::Build { .. } => {
+                return None;
+            }
+        };
+        Some(hint.to_owned())
+    }
 }

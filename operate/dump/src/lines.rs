@@ -31,7 +31,7 @@ impl<R: BufRead> Lines<R> {
 
     /// Reads the first line of a single dump, or of a backup of a cluster.
     pub(super) fn begin_part(input: R) -> Result<(Self, Header), DumpError> {
-        let empty = || DumpError::NoDump { says: "not there: the file is empty".to_owned() };
+        let empty = || DumpError::NoDump { says: "an empty file".to_owned() };
         let (lines, header) = Self::begin_after(input, 0)?.ok_or_else(empty)?;
         if header.part.as_ref().is_some_and(|part| part.number != 1) {
             return Err(out_of_order(1, 1));
@@ -91,8 +91,8 @@ impl<R: BufRead> Lines<R> {
         let line = serde_json::from_slice(&self.line).map_err(|error| of_json(number, &error))?;
         match &line {
             Line::PrimerDump(_) | Line::End(_) => {
-                let says = "a second first line".to_owned();
-                let expected = "a session, a queue, a table, a message, or the end: one dump after another is no dump";
+                let says = "unexpected second header".to_owned();
+                let expected = "a session, queue, table, message or end marker (backups cannot be concatenated)";
                 return Err(DumpError::Line { line: number, says, expected: expected.to_owned() });
             }
             line => progress.count(line),
@@ -123,7 +123,7 @@ impl<R: BufRead> Lines<R> {
             _ => DumpError::Read { line: number, source },
         })?;
         if read as u64 > LINE_BYTES_MAX {
-            let says = "it is too long".to_owned();
+            let says = "line is too long".to_owned();
             let expected = format!("at most {LINE_BYTES_MAX} bytes");
             return Err(DumpError::Line { line: number + 1, says, expected });
         }
@@ -153,8 +153,8 @@ impl<R: BufRead> Lines<R> {
         }
         let has_next_part = self.part.as_ref().is_some_and(|part| part.number < part.of);
         if !has_next_part && self.read()? {
-            let says = "it comes after the last line".to_owned();
-            return Err(DumpError::Line { line: self.number, says, expected: "the end of the dump".to_owned() });
+            let says = "unexpected data after the end marker".to_owned();
+            return Err(DumpError::Line { line: self.number, says, expected: "end of file".to_owned() });
         }
         Ok(end)
     }
@@ -193,7 +193,7 @@ impl Progress {
 }
 
 fn out_of_order(line: u64, number: usize) -> DumpError {
-    let says = "another dump begins here".to_owned();
+    let says = "unexpected header".to_owned();
     DumpError::Line { line, says, expected: format!("part {number} of the backup") }
 }
 
@@ -213,14 +213,14 @@ fn header(line: &[u8]) -> Result<Header, DumpError> {
     let format = value.ok().and_then(|value| value.get("primer_dump")?.get("format")?.as_u64());
     let Some(format) = format else {
         let text = String::from_utf8_lossy(&line[..line.len().min(SHOWN)]);
-        return Err(DumpError::NoDump { says: format!("`{}`", text.trim_end().escape_debug()) });
+        return Err(DumpError::NoDump { says: format!("{:?}", text.trim_end()) });
     };
     if ![FORMAT, FORMAT_OF_PARTS].map(u64::from).contains(&format) {
         return Err(DumpError::UnknownFormat { found: format });
     }
     match serde_json::from_slice(line) {
         Ok(Line::PrimerDump(header)) => Ok(header),
-        Ok(_) => Err(DumpError::NoDump { says: "something else".to_owned() }),
+        Ok(_) => Err(DumpError::NoDump { says: "a different record".to_owned() }),
         Err(error) => Err(of_json(1, &error)),
     }
 }
@@ -232,8 +232,8 @@ fn of_json(line: u64, error: &serde_json::Error) -> DumpError {
     let text = text.rsplit_once(" at line ").map_or(&*text, |(text, _)| text);
     let (says, expected) = match text.split_once(", expected ") {
         Some((says, expected)) => (says, expected.to_owned()),
-        None if error.is_data() => (text, "a field of a dump with a value that it may have".to_owned()),
-        None => (text, "one JSON object a line".to_owned()),
+        None if error.is_data() => (text, "a known field with a valid value".to_owned()),
+        None => (text, "one JSON object per line".to_owned()),
     };
     DumpError::Line { line, says: format!("column {}: {says}", error.column()), expected }
 }

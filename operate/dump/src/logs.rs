@@ -49,8 +49,8 @@ pub(super) fn begin(
     log_import: &mut LogImport,
     Log { name, definition, next_offset, entries, .. }: Log<'_>,
 ) -> Result<(), LineError> {
-    const VALID: &str = "a valid log with an offset below 2^63, once in a dump";
-    i64::try_from(next_offset).map_err(|_| line_error(format!("the offset {next_offset}"), VALID))?;
+    const VALID: &str = "a valid, uniquely named log with an offset below 2^63";
+    i64::try_from(next_offset).map_err(|_| line_error(format!("invalid offset {next_offset}"), VALID))?;
     let entries = entries.into_iter().map(|(key, value)| (key, value.0.into_owned())).collect();
     log_import
         .begin(LogHeader { name, definition, next_offset, entries })
@@ -69,8 +69,8 @@ pub(super) fn add(log_import: &mut LogImport, record: &Record<'_>) -> Result<(),
     let is_added = log_import.add(record.offset, record.time_unix_ms, &parts, origin);
     is_added.then_some(()).ok_or_else(|| {
         line_error(
-            format!("a record with the offset {}", record.offset),
-            "ascending offsets behind the line of their log",
+            format!("unexpected record at offset {}", record.offset),
+            "records in ascending order after their log's definition",
         )
     })
 }

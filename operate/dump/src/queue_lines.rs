@@ -143,7 +143,7 @@ impl<'de> Deserialize<'de> for Text {
             type Value = Text;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a text, or {\"base64\":\"...\"}")
+                f.write_str("a string or {\"base64\":\"...\"}")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Text, E> {
@@ -153,7 +153,9 @@ impl<'de> Deserialize<'de> for Text {
             fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<Text, A::Error> {
                 let Packed { base64 } = Packed::deserialize(de::value::MapAccessDeserializer::new(map))?;
                 let bytes = STANDARD.decode(base64);
-                bytes.map(|bytes| Text(bytes.into())).map_err(|error| de::Error::custom(format!("no base64: {error}")))
+                bytes
+                    .map(|bytes| Text(bytes.into()))
+                    .map_err(|error| de::Error::custom(format!("invalid base64: {error}")))
             }
         }
         deserializer.deserialize_any(Visitor)

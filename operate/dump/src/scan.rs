@@ -138,7 +138,7 @@ fn encoded(properties: &Properties<'_>) -> Result<Vec<u8>, LineError> {
     if all.into_iter().all(|property| put(&mut out, property)) {
         return Ok(out);
     }
-    Err(LineError { says: "a property that is too long".to_owned(), expected: "no more than 65,535 bytes" })
+    Err(LineError { says: "property is too long".to_owned(), expected: "at most 65,535 bytes" })
 }
 
 #[cfg(test)]

@@ -121,11 +121,11 @@ fn table_of(queue: &QueueState) -> Option<(Table<'_>, u64)> {
 
 pub(super) fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), LineError> {
     if key.is_empty() || key.len() > TABLE_KEY_BYTES_MAX {
-        return Err(line_error(format!("the table {table:?} has a key of {} bytes", key.len()), "1 to 1,024 bytes"));
+        return Err(line_error(format!("key in table {table:?} is {} bytes long", key.len()), "1 to 1,024 bytes"));
     }
     if value.len() > TABLE_VALUE_BYTES_MAX {
-        let says = format!("the value of {key:?} in the table {table:?} has {} bytes", value.len());
-        return Err(line_error(says, "524,288 at most"));
+        let says = format!("value of key {key:?} in table {table:?} is {} bytes long", value.len());
+        return Err(line_error(says, "at most 524,288 bytes"));
     }
     Ok(())
 }
@@ -158,9 +158,11 @@ mod tests {
         let long = |len: usize| "k".repeat(len);
         let value = vec![0; TABLE_VALUE_BYTES_MAX + 1];
         assert!(check_entry("t", &long(TABLE_KEY_BYTES_MAX), &value[1..]).is_ok());
-        for (key, value, expected) in
-            [(long(TABLE_KEY_BYTES_MAX + 1), &[][..], "1,024"), (long(0), &[], "1 "), (long(1), &value, "524,288")]
-        {
+        for (key, value, expected) in [
+            (long(TABLE_KEY_BYTES_MAX + 1), &[][..], "1,024"),
+            (long(0), &[], "1 "),
+            (long(1), &value, "at most 524,288 bytes"),
+        ] {
             assert!(check_entry("t", &key, value).is_err_and(|line_error| line_error.expected.contains(expected)));
         }
         let stats = [TABLE_NAME_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_VALUE_BYTES_MAX, TABLE_BYTES_MAX];

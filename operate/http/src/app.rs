@@ -149,7 +149,7 @@ impl App {
     pub(crate) async fn synced(&self) -> Done {
         match self.console.node().sync().await {
             Ok(()) => Ok(StatusCode::NO_CONTENT),
-            Err(_) => Err(ApiError::unavailable("the disk did not take the change, so a restart can undo it")),
+            Err(_) => Err(frontend::CommandError::not_stored().into()),
         }
     }
 }
@@ -157,7 +157,7 @@ impl App {
 /// Returns the request whose field `field` is in the path, and whose other fields are in the body.
 pub(crate) fn with_path<C: Command>(mut body: Map<String, Value>, field: &str, value: String) -> Result<C, ApiError> {
     if body.insert(field.to_owned(), value.into()).is_some() {
-        return Err(ApiError::bad(format!("`{field}` is in the path: leave it out of the body")));
+        return Err(ApiError::bad(format!("`{field}` must be specified in the path, not in the request body")));
     }
     Ok(frontend::read_request(body)?)
 }

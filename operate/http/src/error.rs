@@ -7,6 +7,7 @@ use axum::{
 };
 use primer::internal::frontend::{CommandError, ErrorCode};
 use primer_broker::admin::console::{PullError, SessionError};
+use primer_diagnostic::Diagnostic;
 use serde::Serialize;
 use tokio::task::JoinError;
 
@@ -15,52 +16,65 @@ pub(crate) type Answer<T> = Result<Json<T>, ApiError>;
 /// Result of a change without data.
 pub(crate) type Done = Result<StatusCode, ApiError>;
 
-/// Refusal or failure of a request.
+/// Error response.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub(crate) struct ApiError {
     #[serde(skip)]
     pub(crate) status: StatusCode,
-    /// Stable name.
+    /// Machine-readable error code.
     code: &'static str,
-    /// Sentence for people.
+    /// What failed, and why.
     pub(crate) message: String,
-    /// MQTT reason code of a refused publish.
+    /// What the user can do about it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) hint: Option<String>,
+    /// MQTT reason code, if a publish was rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) reason_code: Option<u8>,
 }
 
 impl ApiError {
-    pub(crate) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
-        Self { status, code, message: message.into(), reason_code: None }
+    pub(crate) fn new(status: StatusCode, code: &'static str, error: impl Into<Diagnostic>) -> Self {
+        let Diagnostic { message, hint } = error.into();
+        Self { status, code, message, hint, reason_code: None }
     }
 
-    pub(crate) fn bad(message: impl Into<String>) -> Self {
-        CommandError::from(message.into()).into()
+    pub(crate) fn with_hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
     }
 
-    pub(crate) fn exists(message: impl Into<String>) -> Self {
-        CommandError::exists(message).into()
+    pub(crate) fn bad(error: impl Into<Diagnostic>) -> Self {
+        CommandError::invalid(error).into()
     }
 
-    pub(crate) fn missing(message: impl Into<String>) -> Self {
-        CommandError::not_found(message).into()
+    pub(crate) fn exists(error: impl Into<Diagnostic>) -> Self {
+        CommandError::exists(error).into()
     }
 
-    pub(crate) fn unavailable(message: impl Into<String>) -> Self {
-        CommandError::unavailable(message).into()
+    pub(crate) fn missing(error: impl Into<Diagnostic>) -> Self {
+        CommandError::not_found(error).into()
+    }
+
+    pub(crate) fn unavailable(error: impl Into<Diagnostic>) -> Self {
+        CommandError::unavailable(error).into()
     }
 
     pub(crate) fn too_large() -> Self {
-        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "PAYLOAD_TOO_LARGE", "the body is too large: send less at a time")
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "PAYLOAD_TOO_LARGE", "request body is too large")
     }
 
-    pub(crate) fn busy(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::TOO_MANY_REQUESTS, "TOO_MANY_REQUESTS", message)
+    pub(crate) fn unknown_node(name: &str) -> Self {
+        Self::missing(format!("node {name:?} not found")).with_hint("list the nodes with `primer cluster status`")
+    }
+
+    pub(crate) fn busy(error: impl Into<Diagnostic>) -> Self {
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "TOO_MANY_REQUESTS", error)
     }
 
     pub(crate) fn internal(error: impl std::error::Error) -> Self {
-        tracing::error!(%error, "an HTTP request has failed");
-        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL_ERROR", "the request has failed: see the log")
+        tracing::error!(%error, "HTTP request failed");
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL_ERROR", "internal server error")
+            .with_hint("see the broker's log for details")
     }
 
     /// Converts the error of a queue or a log, as that of the command which would have had it.
@@ -70,21 +84,21 @@ impl ApiError {
 }
 
 impl From<CommandError> for ApiError {
-    fn from(CommandError { code, message }: CommandError) -> Self {
-        let status = match code {
+    fn from(error: CommandError) -> Self {
+        let status = match error.code {
             ErrorCode::BadRequest | ErrorCode::AlreadyExists => StatusCode::BAD_REQUEST,
             ErrorCode::NotFound => StatusCode::NOT_FOUND,
             ErrorCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Self::new(status, code.name(), message)
+        Self::new(status, error.code.name(), error)
     }
 }
 
 impl From<SessionError> for ApiError {
     fn from(error: SessionError) -> Self {
         match error {
-            SessionError::Unknown => Self::new(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", error.to_string()),
-            _ => Self::bad(error.to_string()),
+            SessionError::Unknown => Self::new(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", error),
+            _ => Self::bad(error),
         }
     }
 }
@@ -92,9 +106,9 @@ impl From<SessionError> for ApiError {
 impl From<PullError> for ApiError {
     fn from(error: PullError) -> Self {
         match error {
-            PullError::NoLease => Self::missing(error.to_string()),
-            PullError::TooMany => Self::busy(error.to_string()),
-            _ => Self::unavailable(error.to_string()),
+            PullError::NoLease => Self::missing(error),
+            PullError::TooMany => Self::busy(error),
+            _ => Self::unavailable(error),
         }
     }
 }

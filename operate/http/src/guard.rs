@@ -31,7 +31,7 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Access {
     Open,
-    /// Viewers, or everybody with `open_metrics`.
+    /// Viewers, or everybody with `public_metrics`.
     Metrics,
     Role(Role),
 }
@@ -50,7 +50,11 @@ pub(crate) enum Audit {
 }
 
 pub(crate) async fn every(app: AppState, request: Request, next: Next) -> Response {
-    let late = |_| ApiError::unavailable("no answer within 30 s; a change can still take effect").into_response();
+    let late = |_| {
+        ApiError::unavailable("request timed out after 30s")
+            .with_hint("the change may still be applied; check before retrying")
+            .into_response()
+    };
     let mut response = match check_site(&app, request.headers()) {
         Ok(()) => as_json(timeout(ANSWER_TIME, next.run(request)).await.unwrap_or_else(late)).await,
         Err(error) => error.into_response(),
@@ -82,8 +86,9 @@ fn check_site(app: &App, headers: &HeaderMap) -> Result<(), ApiError> {
         return Err(ApiError::new(
             StatusCode::MISDIRECTED_REQUEST,
             "MISDIRECTED_REQUEST",
-            format!("the name {host:?} is unknown here: add the name to http.hosts, or use an address"),
-        ));
+            format!("host {host:?} is not allowed"),
+        )
+        .with_hint("add the host name to `http.hosts`, or connect by IP address"));
     }
     if origin.is_some_and(|origin| origin.split_once("://").is_none_or(|(_, site)| Some(site) != host.as_deref())) {
         return Err(foreign());
@@ -102,11 +107,8 @@ fn is_own(app: &App, host: &str) -> bool {
 }
 
 fn foreign() -> ApiError {
-    ApiError::new(
-        StatusCode::FORBIDDEN,
-        "FORBIDDEN",
-        "Origin has to name the same site as Host; a proxy has to pass on Host",
-    )
+    ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN", "Origin header is missing or does not match the Host header")
+        .with_hint("if you use a reverse proxy, configure it to forward the Host header")
 }
 
 /// Gives axum's own refusals the form of all other errors.
@@ -119,9 +121,8 @@ async fn as_json(response: Response) -> Response {
     let (head, text) = response.into_parts();
     let text = String::from_utf8_lossy(&body::to_bytes(text, HEAD_BYTES_MAX).await.unwrap_or_default()).into_owned();
     let error = match head.status {
-        StatusCode::METHOD_NOT_ALLOWED => {
-            ApiError::new(head.status, "METHOD_NOT_ALLOWED", "the path has other methods: see /api-docs")
-        }
+        StatusCode::METHOD_NOT_ALLOWED => ApiError::new(head.status, "METHOD_NOT_ALLOWED", "method not allowed")
+            .with_hint("see /api-docs for the supported methods"),
         StatusCode::PAYLOAD_TOO_LARGE => ApiError::too_large(),
         StatusCode::UNSUPPORTED_MEDIA_TYPE => ApiError::new(head.status, "UNSUPPORTED_MEDIA_TYPE", text),
         _ => ApiError::bad(text),
@@ -137,14 +138,14 @@ pub(crate) async fn route(
 ) -> Result<Response, ApiError> {
     let role = match access {
         Access::Role(role) => role,
-        Access::Metrics if !app.policy.read().has_open_metrics => Role::Viewer,
+        Access::Metrics if !app.policy.read().has_public_metrics => Role::Viewer,
         Access::Metrics | Access::Open => return Ok(next.run(request).await),
     };
     let caller = Caller::of(&app, request.headers(), peer.address).await?;
     let path = percent_decode_str(request.uri().path().trim_start_matches("/api/v5")).decode_utf8_lossy();
     let what = format!("{} {path}", request.method());
     let refused =
-        |_: &ApiError| app.console.note_refusal(&caller.actor, &format!("{what} needs the role {}", role.name()));
+        |_: &ApiError| app.console.note_refusal(&caller.actor, &format!("{what} requires the {} role", role.name()));
     caller.require(role).inspect_err(refused)?;
     peer.is_known.store(true, Relaxed);
     request.extensions_mut().insert(caller.clone());
@@ -161,20 +162,24 @@ pub(crate) async fn route(
     let (head, unread) = request.into_parts();
     let bytes = timeout(HEAD_TIME, body::to_bytes(unread, BODY_BYTES_MAX))
         .await
-        .map_err(|_| ApiError::bad("the body did not arrive within 10 s"))?;
+        .map_err(|_| ApiError::bad("timed out after 10s waiting for the request body"))?;
     let request = Request::from_parts(head, bytes.map_err(|_| ApiError::too_large())?.into());
     // In a task, so that a change is completed and logged even if the caller hangs up.
     let permit = Arc::clone(&app.changes).acquire_owned().await;
     // The caller may have held the body back until the login has ended.
     if !caller.credential.holds() {
-        return Err(ApiError::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", "the login has ended"));
+        return Err(ApiError::new(
+            StatusCode::UNAUTHORIZED,
+            "UNAUTHORIZED",
+            "credentials have expired or been revoked",
+        ));
     }
     let change = primer::internal::system::spawn(async move {
         let response = next.run(request).await;
         match response.extensions().get() {
             Some(Audit::Nothing) => {}
             _ if response.status().is_client_error() => {
-                app.console.note_refusal(&caller.actor, &format!("failed: {what}"));
+                app.console.note_refusal(&caller.actor, &format!("{what} failed"));
             }
             Some(Audit::Detail(detail)) => app.console.note_change(&caller.actor, &format!("{what} {detail}")),
             None => app.console.note_change(&caller.actor, &what),
@@ -191,6 +196,8 @@ fn while_valid(body: Body, credential: Credential) -> Body {
     if body.size_hint().exact().is_some() {
         return body;
     }
-    let checked = move |chunk| if credential.holds() { chunk } else { Err(axum::Error::new("the login has ended")) };
+    let checked = move |chunk| {
+        if credential.holds() { chunk } else { Err(axum::Error::new("credentials have expired or been revoked")) }
+    };
     Body::from_stream(body.into_data_stream().map(checked))
 }

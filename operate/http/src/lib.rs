@@ -43,10 +43,10 @@ pub use crate::{
 #[non_exhaustive]
 pub enum StartError {
     /// The address cannot be bound.
-    #[error("cannot listen on {0} for HTTP")]
+    #[error("failed to bind HTTP listener to {0}")]
     Bind(SocketAddr, #[source] io::Error),
     /// The certificate or the key cannot be used.
-    #[error("the certificate for HTTP")]
+    #[error("failed to load HTTPS certificate")]
     Tls(#[from] TlsError),
 }
 
@@ -105,7 +105,7 @@ impl Admin {
             archive.save_all().await;
         };
         if timeout(LAST_SAVE_TIME, save).await.is_err() {
-            tracing::warn!("The disk is slow, so the charts and incidents of the last minutes may be lost");
+            tracing::warn!("timed out saving history; recent chart data and incidents may be lost");
         }
     }
 

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use primer_broker::options::TlsOptions;
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
 use crate::auth::keys::KeyFile;
@@ -26,35 +27,35 @@ pub struct Policy {
     /// Accepted names in `Host`, beside addresses, `localhost` and the name of the machine.
     pub hosts: Vec<String>,
     /// True if metrics need no credentials.
-    pub has_open_metrics: bool,
+    pub has_public_metrics: bool,
     /// Configuration to show, without secrets.
     pub settings: Vec<Setting>,
 }
 
-/// Key of the configuration.
+/// Configuration setting.
 #[derive(Debug, Clone, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Setting {
-    /// Full name.
+    /// Full name of the setting, such as `http.bind`.
     pub key: String,
-    /// Value as TOML.
+    /// Value in TOML syntax.
     pub value: Option<String>,
-    /// Place of the value; missing for a default.
+    /// Where the value was set. Null if it is the default.
     pub origin: Option<String>,
 }
 
-/// Rights of a user or a key.
+/// Role of a user or an API key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Publishes, and nothing else.
+    /// Can only publish messages.
     Publisher,
-    /// Pulls messages from queues and logs and answers them, and nothing else.
+    /// Can only pull and acknowledge messages from queues and logs.
     Worker,
-    /// Reads, without payloads.
+    /// Has read-only access, excluding payloads.
     Viewer,
-    /// Also sees payloads, publishes, disconnects, traces, and pauses, moves and purges queues.
+    /// Can also view payloads, publish, disconnect and trace clients, and pause, move and purge queues.
     Operator,
-    /// Also changes definitions, rules, bans, keys and the log level.
+    /// Can also change definitions, rules, bans, API keys and the log level.
     Administrator,
 }
 
@@ -72,9 +73,9 @@ impl Role {
     /// Returns the role with a name.
     ///
     /// # Errors
-    /// Fails with a sentence that lists the roles.
-    pub fn parse(name: &str) -> Result<Self, String> {
+    /// Fails if there is no such role. The error omits the name, which may be part of a secret in a malformed key file.
+    pub fn parse(name: &str) -> Result<Self, Diagnostic> {
         serde_json::from_value(name.into())
-            .map_err(|_| "the role is to be viewer, operator, administrator, publisher or worker".to_owned())
+            .map_err(|_| Diagnostic::new("role must be viewer, operator, administrator, publisher or worker"))
     }
 }

@@ -103,11 +103,12 @@ async fn connect(app: Arc<App>, router: Router, stream: TcpStream, peer: Arc<Pee
     };
     match timeout(HEAD_TIME, handshake).await.unwrap_or_else(|late| Err(late.into())) {
         Ok((router, stream)) => serve(router, stream, peer).await,
-        Err(error) => tracing::debug!(%error, peer = %peer.address, "no TLS for HTTP"),
+        Err(error) => tracing::debug!(%error, peer = %peer.address, "HTTPS handshake failed"),
     }
 }
 
-const REQUIRES_TLS: &str = "this port requires HTTPS\nhint: use https://, and trust the site's ca.crt\n";
+const REQUIRES_TLS: &str =
+    "this port requires HTTPS\nhint: use an https:// URL and trust the site's CA certificate (ca.crt)\n";
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -125,6 +126,6 @@ async fn serve(router: Router, stream: Box<dyn Stream>, peer: Arc<Peer>) {
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = connection.with_upgrades().await {
-        tracing::debug!(%error, "an HTTP connection has ended");
+        tracing::debug!(%error, "HTTP connection closed with an error");
     }
 }

@@ -110,9 +110,10 @@ impl Asset {
 
 pub(crate) async fn file(request: Request) -> Result<Response, ApiError> {
     let name = request.uri().path().strip_prefix('/').filter(|name| !name.is_empty()).unwrap_or("index.html");
-    let asset = Asset::find(name)
-        .filter(|_| request.method().is_safe())
-        .ok_or_else(|| ApiError::missing("there is no such path: see /api-docs; write a / within a name as %2F"))?;
+    let asset = Asset::find(name).filter(|_| request.method().is_safe()).ok_or_else(|| {
+        ApiError::missing(format!("path {} not found", request.uri().path()))
+            .with_hint("see /api-docs for the available endpoints, and encode any / in a name as %2F")
+    })?;
     let kind = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css",
@@ -141,8 +142,8 @@ pub(crate) async fn file(request: Request) -> Result<Response, ApiError> {
 
 /// Hands a WebSocket to the broker, where the page is a client like any other, with a password and rights of its own.
 pub(crate) async fn mqtt(app: AppState, caller: Extension<Caller>, request: Request) -> Result<Response, ApiError> {
-    let mut response =
-        create_response_with_body(&request, Body::empty).map_err(|error| ApiError::bad(error.to_string()))?;
+    let mut response = create_response_with_body(&request, Body::empty)
+        .map_err(|error| ApiError::bad(format!("invalid WebSocket handshake: {error}")))?;
     response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("mqtt"));
     primer::internal::system::spawn(async move {
         let Ok(stream) = hyper::upgrade::on(request).await else { return };

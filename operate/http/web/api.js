@@ -19,6 +19,15 @@ const NARROWED = [
   '/bridges', '/rules',
 ];
 
+/** Error response of the API. The cause is the HTTP status. */
+export class ApiError extends Error {
+  /** @param {import('./live.js').Schemas['ApiError']} body */
+  constructor({ message, hint }, status) {
+    super(message, { cause: status });
+    this.hint = hint;
+  }
+}
+
 /** Returns a query string without the empty values. */
 export function search(values) {
   const text = String(new URLSearchParams(Object.entries(values).filter(([, value]) => value || value === false)));
@@ -45,11 +54,11 @@ export function url(path, values = {}) {
 export async function request(method, path, values = {}, body) {
   const [headers, signal] = [{ 'content-type': 'application/json' }, AbortSignal.timeout(35_000)];
   const response = await fetch(url(path, values), { method, headers, signal, body: JSON.stringify(body) }).catch(() => {
-    throw new Error('the broker does not answer');
+    throw new Error('unable to reach the broker');
   });
   if (response.status === 401 && state.me) connect();
   const data = response.status === 204 ? null : await response.json();
-  if (!response.ok) throw new Error(data.message, { cause: response.status });
+  if (!response.ok) throw new ApiError(data, response.status);
   return data;
 }
 
@@ -57,7 +66,7 @@ export async function request(method, path, values = {}, body) {
  * Loads a resource, and keeps it fresh while somebody looks. Without a connection, the old data stays.
  * @template {Path} P
  * @param {P} path
- * @returns {{data?: Answer<P, 'get'>, error?: string}}
+ * @returns {{data?: Answer<P, 'get'>, error?: ApiError}}
  */
 export function useGet(path, values = {}, isWanted = true, intervalMs = 2_000) {
   const key = isWanted ? url(path, values) : '';
@@ -69,7 +78,7 @@ export function useGet(path, values = {}, isWanted = true, intervalMs = 2_000) {
       if (isOver) return;
       const begun = performance.now();
       if (isFirst || !(document.hidden || state.paused || state.isStale)) {
-        const failed = (error) => (error.cause ? { error: error.message } : null);
+        const failed = (error) => (error.cause ? { error } : null);
         const result = await request('get', path, values).then((data) => ({ data }), failed);
         if (result && !isOver) setLast({ key, result });
       }

@@ -10,11 +10,16 @@ import { Navigation, PAGES, canNarrow, shownPage } from './navigation.js';
 import { SignIn } from './pages/sign-in.js';
 import { Dialog, code, go, here, href, html, place, table } from './ui.js';
 
-const KEYS = [['/', 'Find'], ['p', 'Pause'], ['?', 'Keys'], ...PAGES.map(({ key, title }) => [`g ${key}`, title])];
+const KEYS = [
+  ['/', 'Search'],
+  ['p', 'Pause or resume live updates'],
+  ['?', 'Show keyboard shortcuts'],
+  ...PAGES.map(({ key, title }) => [`g ${key}`, `Go to ${title}`]),
+];
 
 const DIALOGS = {
-  Find: Finder,
-  Keys: () => table(KEYS, [['Key', ([key]) => code(key)], ['Action', ([, action]) => action]]),
+  Search: Finder,
+  Shortcuts: () => table(KEYS, [['Key', ([key]) => code(key)], ['Action', ([, action]) => action]]),
 };
 
 let dialog = '';
@@ -42,14 +47,14 @@ function NodeSelector() {
 function scope() {
   const missing = frame()?.missing ?? [];
   if (state.node) {
-    const text = isNodeSilent() ? `▲ No answer from ${state.node}.` : `Only ${state.node}.`;
+    const text = isNodeSilent() ? `▲ No response from ${state.node}.` : `Showing ${state.node} only.`;
     return html`
       <p class="notice ${isNodeSilent() ? 'warning' : ''}">
         ${text} <a href=${here({ node: '' })}>Show all nodes</a>
       </p>`;
   }
   return missing.length > 0 && html`
-    <p class="notice warning">▲ No answer from ${missing.join(', ')}. The figures are those of the rest.</p>`;
+    <p class="notice warning">▲ No response from ${missing.join(', ')}. Showing data from the other nodes.</p>`;
 }
 
 function App() {
@@ -58,20 +63,22 @@ function App() {
   const now = frame();
   const shown = shownPage();
   document.title = `${now?.alarms.length ? `(${now.alarms.length}) ` : ''}${shown.title} · ${now?.node ?? 'Primer'}`;
-  const loss = now ? `No connection: as of ${clock(now.unix_ms)}` : 'No answer, or too many live views';
+  const loss = now
+    ? `Connection lost. Showing data from ${clock(now.unix_ms)}`
+    : 'The broker is unreachable, or too many dashboards are open';
   const isLive = !state.isStale && !state.paused;
-  const content = () => (now ? html`<${shown.view} query=${query} />` : html`<h1 class="muted">Counting…</h1>`);
+  const content = () => (now ? html`<${shown.view} query=${query} />` : html`<h1 class="muted">Loading…</h1>`);
   return html`
     <header>
       <div class="side">
         <strong><img src="icon.svg" alt="" />Primer</strong>
         <${Navigation} shown=${shown} />
       </div>
-      <button class="find" onClick=${() => show('Find')}>${icon('find')}<span>Find</span></button>
+      <button class="find" onClick=${() => show('Search')}>${icon('find')}<span>Search</span></button>
       <small class=${isLive ? 'live' : ''}>${now && `${now.node} · ${clock(now.unix_ms)}`}</small>
       ${state.me && h(NodeSelector, {})}
       <button aria-pressed=${Boolean(state.paused)} onClick=${togglePause}>${icon('pause')}<span>Pause</span></button>
-      ${state.isStale && html`<p role="alert" class="warning">▲ ${loss}, trying again</p>`}
+      ${state.isStale && html`<p role="alert" class="warning">▲ ${loss}. Reconnecting…</p>`}
     </header>
     <main key=${`${page}/${query.name}/${state.node}`}
       class="${state.isStale ? 'stale' : ''} ${state.paused ? 'paused' : ''}">
@@ -95,7 +102,7 @@ function draw() {
 function onKey(event) {
   if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest('input, textarea, select, dialog')) return;
   const target = lastKey === 'g' && PAGES.find(({ key }) => key === event.key);
-  const keys = { '/': () => show('Find'), '?': () => show('Keys'), p: togglePause };
+  const keys = { '/': () => show('Search'), '?': () => show('Shortcuts'), p: togglePause };
   const act = target ? () => location.assign(href(target.path)) : keys[event.key];
   lastKey = event.key;
   if (!act) return;

@@ -4,7 +4,7 @@ import { useEffect, useRef } from 'preact/hooks';
 import uPlot from 'uplot';
 import { useGet } from './api.js';
 import { about, clock } from './format.js';
-import { past } from './live.js';
+import { past, state } from './live.js';
 import { html, place, switches } from './ui.js';
 
 const HEIGHT = 200;
@@ -76,7 +76,7 @@ export function Chart({ times, lines, isMeasurement }) {
 
 /** Draws points of the broker's history. `lines` has a function for each line. A time without points is a gap. */
 export function timeline(points, lines) {
-  if (points.length < 2) return html`<div class="chart empty">A point comes every 10 seconds.</div>`;
+  if (points.length < 2) return html`<div class="chart empty">No data. Metrics are sampled every 10 seconds.</div>`;
   const isAfterGap = (one, before) => before && one.time_stamp - one.interval_ms > before.time_stamp + 5_000;
   const gap = (one) => ({ time_stamp: one.time_stamp - one.interval_ms, isGap: true });
   const all = points.flatMap((one, at) => (isAfterGap(one, points[at - 1]) ? [gap(one), one] : [one]));
@@ -97,19 +97,21 @@ const level = (name) => (point) => point.levels[name];
 /** Lines by title, for each kind of thing with a history. */
 const HISTORIES = {
   queue: {
-    Backlog: { waiting: level('messages'), 'at consumers': level('leased') },
-    'Messages a second': { in: rate('in'), out: rate('out'), dropped: rate('dropped') },
-    'Oldest message': { seconds: level('oldest_s') },
+    Backlog: { queued: level('messages'), unacked: level('leased') },
+    'Message rate (per second)': { in: rate('in'), out: rate('out'), dropped: rate('dropped') },
+    'Oldest message age': { seconds: level('oldest_s') },
   },
   log: {
-    'Size and lag': { records: level('messages'), 'largest lag': level('lag') },
-    'Records a second': { appended: rate('in') },
+    'Size and lag': { records: level('messages'), 'max lag': level('lag') },
+    'Append rate (per second)': { appended: rate('in') },
   },
   bridge: {
-    Backlog: { waiting: level('backlog'), 'in flight': level('in_flight') },
-    'Messages a second': { sent: rate('sent'), received: rate('received'), refused: rate('refused') },
+    Backlog: { queued: level('backlog'), 'in flight': level('in_flight') },
+    'Message rate (per second)': { sent: rate('sent'), received: rate('received'), rejected: rate('refused') },
   },
-  rule: { 'Calls a second': { calls: rate('calls'), outputs: rate('outputs'), failed: rate('failed') } },
+  rule: {
+    'Execution rate (per second)': { executions: rate('calls'), outputs: rate('outputs'), failed: rate('failed') },
+  },
 };
 
 /** Draws the charts of a queue, a log, a bridge or a rule. A page about several of them wants the name shown. */
@@ -125,16 +127,26 @@ export function History({ kind, name, isNamed = false }) {
     </div>`;
 }
 
-/** Draws a figure of the frames over the last two minutes. */
-export const course = (figure) => sparkline(past().slice(-120).map(figure), 0);
+/** Draws a figure of the frames over the last two minutes. A frame without the figure leaves a gap. */
+export const course = (figure) =>
+  sparkline(past().slice(-120).map((frame) => (frame.missing.includes(state.node) ? null : figure(frame))), 0);
 
-/** Draws numbers as a small line, from `floor` or the lowest one up. */
+/** Draws numbers as a small line, from `floor` or the lowest one up. Missing numbers interrupt the line. */
 export function sparkline(numbers, floor = Math.min(...numbers)) {
-  const height = 1.2 * (Math.max(...numbers) - floor) || 1;
-  const point = (number, at) => `${(100 * at) / (numbers.length - 1)},${22 - (20 * (number - floor)) / height}`;
-  const points = numbers.length > 1 && numbers.map(point).join(' ');
+  const height = 1.2 * (Math.max(floor, ...numbers.filter(Number.isFinite)) - floor) || 1;
+  /** @type {number[][][]} */
+  const segments = [[]];
+  for (const [at, number] of numbers.entries()) {
+    if (number == null) segments.unshift([]);
+    else segments[0].push([(100 * at) / (numbers.length - 1), 22 - (20 * (number - floor)) / height]);
+  }
+  const draw = (points) => html`
+    <g>
+      <polygon points="${points[0][0]},24 ${points.join(' ')} ${points.at(-1)[0]},24" />
+      <polyline points=${points.join(' ')} />
+    </g>`;
   return html`
     <svg class="sparkline" viewBox="0 0 100 24" preserveAspectRatio="none" aria-hidden="true">
-      ${points && html`<polygon points="0,24 ${points} 100,24" /><polyline points=${points} />`}
+      ${segments.filter((points) => points.length > 1).map(draw)}
     </svg>`;
 }

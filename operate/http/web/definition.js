@@ -31,19 +31,19 @@ function withUnit(number, units) {
 }
 
 function readNumber(text) {
-  if (!/^\d+(\.\d+)?$/.test(text)) throw new Error(`\`${text}\` is no number`);
+  if (!/^\d+(\.\d+)?$/.test(text)) throw new Error(`must be a number, got "${text}"`);
   return Number(text);
 }
 
 function readSize(text) {
   const match = text.toUpperCase().match(/^(\d+) *([KMG]?)(I?B)?$/);
-  if (!match) throw new Error(`\`${text}\` is no size; examples: 500K, 64M, 1G`);
+  if (!match) throw new Error(`must be a size such as 500K, 64M or 1G, got "${text}"`);
   return Number(match[1]) * BYTES[match[2]];
 }
 
 function readPair(line) {
   const match = line.match(/^([^:]+):(.*)$/);
-  if (!match) throw new Error(`\`${line}\` is not of the form NAME: VALUE`);
+  if (!match) throw new Error(`must have the form NAME: VALUE, got "${line}"`);
   return [match[1].trim(), match[2].trim()];
 }
 
@@ -82,7 +82,7 @@ function valueOf({ label, kind = 'text', usual, columns }, text) {
     if (given) return KINDS[kind].read(given);
     return kind === 'lines' ? [] : null;
   } catch (error) {
-    throw new Error(`${label}: ${error.message}`);
+    throw new Error(`${label} ${error.message}`);
   }
 }
 
@@ -159,7 +159,7 @@ function Form({ sections, definition, save, isNew }) {
   async function submit() {
     const changes = changesOf(fields, origin, texts);
     const canRemove = !isNew && fields.some(({ key, isLimit }) => isLimit && key in changes);
-    if (canRemove && !confirm('Messages beyond the new limits can be removed. Save?')) return;
+    if (canRemove && !confirm('Messages that exceed the new limits may be deleted. Save anyway?')) return;
     await save(changes);
   }
   // A field with a value is always shown, so that the user can clear it.
@@ -192,7 +192,7 @@ function Form({ sections, definition, save, isNew }) {
 function remaining(sections, definition) {
   const placed = sections.flatMap((section) => section.fields.map((field) => field.key));
   const keys = Object.keys(definition).filter((key) => !placed.includes(key) && !(definition[key] instanceof Object));
-  return { title: 'More', isFolded: true, fields: keys.map((key) => ({ key, label: key, kind: 'word' })) };
+  return { title: 'Advanced', isFolded: true, fields: keys.map((key) => ({ key, label: key, kind: 'word' })) };
 }
 
 /** Shows a link that opens a form, and the form while the URL has `edit`. */

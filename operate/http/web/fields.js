@@ -5,43 +5,43 @@
 
 /** @type {Field[]} */
 const DELIVERY = [
-  { key: 'max_deliveries', label: 'Attempts before a dead letter', kind: 'number', usual: '20' },
-  { key: 'lease', label: 'Time for one attempt', usual: 'auto' },
-  { key: 'prefetch', label: 'Messages at each consumer', kind: 'number', hint: 'a second of its work' },
+  { key: 'max_deliveries', label: 'Max delivery attempts', kind: 'number', usual: '20' },
+  { key: 'lease', label: 'Lease timeout', usual: 'auto' },
+  { key: 'prefetch', label: 'Prefetch count', kind: 'number', hint: 'adaptive' },
   {
     key: 'key',
-    label: 'Key of a message',
+    label: 'Ordering key',
     usual: 'nothing',
-    options: { nothing: 'none', topic: 'its topic', publisher: 'its publisher' },
+    options: { nothing: 'None', topic: 'Topic', publisher: 'Publisher' },
   },
-  { key: 'by_key', label: 'Keep the order of each key', kind: 'flag' },
+  { key: 'by_key', label: 'Preserve order per key', kind: 'flag' },
   { key: 'at_most_once', label: 'Deliver at most once', kind: 'flag' },
-  { key: 'explicit_ack', label: 'Consumers answer with a publish', kind: 'flag' },
+  { key: 'explicit_ack', label: 'Require explicit acknowledgments', kind: 'flag' },
 ];
 
-const SYNC = { batch: 'once it is on the disk', background: 'at once, and write it later' };
+const SYNC = { batch: 'Sync before ack', background: 'Sync in background' };
 
 /** @type {Section[]} */
 export const QUEUE = [
   {
     title: 'Messages',
-    fields: [{ key: 'bind', label: 'Topic filters to collect, one in each line', kind: 'lines', hint: 'alarms/#' }],
+    fields: [{ key: 'bind', label: 'Topic filters (one per line)', kind: 'lines', hint: 'alarms/#' }],
   },
   {
     title: 'Limits',
     fields: [
-      { key: 'max_messages', label: 'Maximum messages', kind: 'number', hint: 'no limit', isLimit: true },
-      { key: 'max_bytes', label: 'Maximum size', kind: 'size', hint: 'what the disk holds', isLimit: true },
-      { key: 'ttl', label: 'Messages expire after', usual: 'never', isLimit: true },
+      { key: 'max_messages', label: 'Max messages', kind: 'number', hint: 'unlimited', isLimit: true },
+      { key: 'max_bytes', label: 'Max size', kind: 'size', hint: 'up to the disk limit', isLimit: true },
+      { key: 'ttl', label: 'Message TTL', usual: 'never', isLimit: true },
       {
         key: 'overflow',
-        label: 'When it is full',
+        label: 'Overflow behavior',
         usual: 'auto',
         options: {
-          auto: 'refuse pushes, but trim for topics',
-          reject: 'refuse new ones',
-          drop_oldest: 'drop the oldest',
-          dead_letter: 'dead-letter the oldest',
+          auto: 'Auto (reject direct publishes, drop oldest for bound topics)',
+          reject: 'Reject new messages',
+          drop_oldest: 'Drop oldest',
+          dead_letter: 'Dead-letter oldest',
         },
         isLimit: true,
       },
@@ -51,20 +51,20 @@ export const QUEUE = [
     title: 'Delivery',
     isFolded: true,
     fields: [
-      { key: 'retry_delay', label: 'Pause between attempts', usual: 'auto' },
-      { key: 'dedupe_window', label: 'Drop duplicates within', usual: '0s' },
-      { key: 'group_expiry', label: 'Idle groups expire after', usual: '30d', isLimit: true },
-      { key: 'priority', label: 'Priority, 0 to 9', kind: 'number', usual: '4' },
+      { key: 'retry_delay', label: 'Retry delay', usual: 'auto' },
+      { key: 'dedupe_window', label: 'Deduplication window', usual: '0s' },
+      { key: 'group_expiry', label: 'Idle group expiry', usual: '30d', isLimit: true },
+      { key: 'priority', label: 'Priority (0–9)', kind: 'number', usual: '4' },
       ...DELIVERY,
     ],
   },
   {
-    title: 'Safety',
+    title: 'Durability',
     isFolded: true,
     fields: [
-      { key: 'sync', label: 'Accept a message', usual: 'batch', options: { ...SYNC, memory: 'in memory only' } },
-      { key: 'copies', label: 'Copies, or "all"', kind: 'word', hint: 'as the cluster says' },
-      { key: 'local', label: 'Each node has its own queue', kind: 'flag' },
+      { key: 'sync', label: 'Sync mode', usual: 'batch', options: { ...SYNC, memory: 'Memory only' } },
+      { key: 'copies', label: 'Copies (number or "all")', kind: 'word', hint: 'cluster default' },
+      { key: 'local', label: 'Separate queue on each node', kind: 'flag' },
     ],
   },
 ];
@@ -73,34 +73,34 @@ export const QUEUE = [
 export const LOG = [
   {
     title: 'Records',
-    fields: [{ key: 'bind', label: 'Topic filters to keep, one in each line', kind: 'lines', hint: 'plant/#' }],
+    fields: [{ key: 'bind', label: 'Topic filters (one per line)', kind: 'lines', hint: 'plant/#' }],
   },
   {
     title: 'Limits',
     fields: [
-      { key: 'max_age', label: 'Maximum age', usual: '7d', isLimit: true },
-      { key: 'max_bytes', label: 'Maximum size', kind: 'size', usual: '1G', isLimit: true },
-      { key: 'max_messages', label: 'Maximum records', kind: 'number', hint: 'no limit', isLimit: true },
+      { key: 'max_age', label: 'Max age', usual: '7d', isLimit: true },
+      { key: 'max_bytes', label: 'Max size', kind: 'size', usual: '1G', isLimit: true },
+      { key: 'max_messages', label: 'Max records', kind: 'number', hint: 'unlimited', isLimit: true },
     ],
   },
   { title: 'Delivery', isFolded: true, fields: DELIVERY },
   {
-    title: 'Safety',
+    title: 'Durability',
     isFolded: true,
     fields: [
-      { key: 'sync', label: 'Accept a record', usual: 'batch', options: SYNC },
+      { key: 'sync', label: 'Sync mode', usual: 'batch', options: SYNC },
       { key: 'copies', label: 'Copies', kind: 'number', usual: '2' },
       {
         key: 'replication',
-        label: 'Path of the copies',
+        label: 'Replication mode',
         usual: 'chain',
-        options: { chain: 'from node to node', parallel: 'from the head to all' },
+        options: { chain: 'Chain', parallel: 'Parallel' },
       },
       {
         key: 'when_blocked',
-        label: 'While it is out of reach',
+        label: 'When unavailable',
         usual: 'queue',
-        options: { queue: 'keep publishes', reject: 'refuse publishes' },
+        options: { queue: 'Buffer publishes', reject: 'Reject publishes' },
       },
     ],
   },
@@ -114,8 +114,8 @@ const isPostgres = hasScheme(/^postgres/);
 /** @type {Field[]} */
 const MAPPING = [
   { key: 'topic', label: 'Topic filter', hint: 'sensors/#', isRequired: true },
-  { key: 'to', label: 'Becomes', hint: 'the same topic' },
-  { key: 'except', label: 'Except', kind: 'lines' },
+  { key: 'to', label: 'Target topic', hint: 'unchanged' },
+  { key: 'except', label: 'Exclude', kind: 'lines' },
   { key: 'qos', label: 'QoS', kind: 'number', usual: '1', options: { 0: '0', 1: '1', 2: '2' } },
 ];
 
@@ -126,20 +126,20 @@ export const BRIDGE = [
     fields: [
       {
         key: 'address',
-        label: 'Address, and in further lines those that stand in',
+        label: 'Address (add failover addresses on separate lines)',
         kind: 'lines',
         hint: 'mqtts://host, https://…, postgres://… or kafka://…',
         isRequired: true,
       },
-      { key: 'username', label: 'User' },
+      { key: 'username', label: 'Username' },
       { key: 'password', label: 'Password', kind: 'secret' },
-      { key: 'client_id', label: 'Client identifier', hint: 'HOST.NAME', isShown: isMqtt },
-      { key: 'sas_key', label: 'Key of the device', kind: 'secret', isShown: hasScheme(/azure-devices/) },
+      { key: 'client_id', label: 'Client ID', hint: 'HOST.NAME', isShown: isMqtt },
+      { key: 'sas_key', label: 'Device SAS key', kind: 'secret', isShown: hasScheme(/azure-devices/) },
       {
         key: 'body',
-        label: 'Body',
+        label: 'Body format',
         usual: 'json',
-        options: { json: 'JSON array', lines: 'a payload in each line', payload: 'one payload' },
+        options: { json: 'JSON array', lines: 'One payload per line', payload: 'Single payload' },
         isShown: isHttp,
       },
       { key: 'headers', label: 'Headers', kind: 'pairs', hint: 'Authorization: Bearer …', isShown: isHttp },
@@ -147,7 +147,7 @@ export const BRIDGE = [
       { key: 'columns', label: 'Columns', kind: 'pairs', hint: 'room: topic.2', isShown: isPostgres },
       {
         key: 'sasl',
-        label: 'Login',
+        label: 'SASL mechanism',
         usual: 'plain',
         options: { plain: 'PLAIN', 'scram-sha-256': 'SCRAM-SHA-256', 'scram-sha-512': 'SCRAM-SHA-512' },
         isShown: hasScheme(/^kafka/),
@@ -155,38 +155,38 @@ export const BRIDGE = [
     ],
   },
   {
-    title: 'Topics to send',
-    fields: [{ key: 'out', label: 'Topics to send', columns: [...MAPPING, { key: 'lane', label: 'Lane' }] }],
+    title: 'Outgoing topics',
+    fields: [{ key: 'out', label: 'Outgoing topic', columns: [...MAPPING, { key: 'lane', label: 'Lane' }] }],
   },
   {
-    title: 'Topics to receive',
-    fields: [{ key: 'in', label: 'Topics to receive', columns: MAPPING, isShown: isMqtt }],
+    title: 'Incoming topics',
+    fields: [{ key: 'in', label: 'Incoming topic', columns: MAPPING, isShown: isMqtt }],
   },
   {
     title: 'Outbox',
     fields: [
-      { key: 'max_bytes', label: 'Maximum size of a lane', hint: 'what the disk holds', isLimit: true },
-      { key: 'max_messages', label: 'Maximum messages', kind: 'number', hint: 'no limit', isLimit: true },
-      { key: 'ttl', label: 'Messages expire after', hint: 'never', isLimit: true },
+      { key: 'max_bytes', label: 'Max size per lane', hint: 'up to the disk limit', isLimit: true },
+      { key: 'max_messages', label: 'Max messages', kind: 'number', hint: 'unlimited', isLimit: true },
+      { key: 'ttl', label: 'Message TTL', hint: 'never', isLimit: true },
       {
         key: 'overflow',
-        label: 'When it is full',
+        label: 'Overflow behavior',
         usual: 'drop_oldest',
-        options: { drop_oldest: 'drop the oldest', reject: 'refuse new ones' },
+        options: { drop_oldest: 'Drop oldest', reject: 'Reject new messages' },
         isLimit: true,
       },
-      { key: 'rate', label: 'Messages a second', kind: 'number', hint: 'no limit' },
-      { key: 'live_first', label: 'New messages before the backlog', kind: 'flag' },
+      { key: 'rate', label: 'Rate limit (messages/s)', kind: 'number', hint: 'unlimited' },
+      { key: 'live_first', label: 'Send new messages before the backlog', kind: 'flag' },
     ],
   },
   {
-    title: 'Files on the broker’s machine',
+    title: 'TLS and credential files (paths on the broker host)',
     isFolded: true,
     fields: [
-      { key: 'cafile', label: 'Trusted authorities', hint: 'those of the system' },
-      { key: 'certfile', label: 'Own certificate' },
-      { key: 'keyfile', label: 'Own private key' },
-      { key: 'password_file', label: 'File with the password', hint: '/etc/primer/office.password' },
+      { key: 'cafile', label: 'CA certificate', hint: 'system trust store' },
+      { key: 'certfile', label: 'Client certificate' },
+      { key: 'keyfile', label: 'Client key' },
+      { key: 'password_file', label: 'Password file', hint: '/etc/primer/office.password' },
     ],
   },
   {
@@ -195,14 +195,14 @@ export const BRIDGE = [
     fields: [
       {
         key: 'version',
-        label: 'Version of MQTT',
-        options: { '': 'find out', '5.0': '5.0', '3.1.1': '3.1.1', 3.1: '3.1' },
+        label: 'MQTT version',
+        options: { '': 'Auto-detect', '5.0': '5.0', '3.1.1': '3.1.1', 3.1: '3.1' },
         isShown: isMqtt,
       },
       { key: 'keep_alive', label: 'Keep alive', hint: '60s', isShown: isMqtt },
-      { key: 'notify', label: 'Topic for its state', hint: 'sites/7/online', isShown: isMqtt },
+      { key: 'notify', label: 'Status topic', hint: 'sites/7/online', isShown: isMqtt },
       { key: 'proxy', label: 'Proxy', hint: 'http://host:3128' },
-      { key: 'node', label: 'Only at the node', hint: 'any node' },
+      { key: 'node', label: 'Run on node', hint: 'any node' },
       { key: 'enabled', label: 'Enabled', kind: 'flag', usual: 'true' },
     ],
   },

@@ -29,5 +29,5 @@ export function Finder() {
   const onInput = (event) => setTyped(event.target.value);
   return html`
     ${field('Client, topic, queue or rule', 'text', { autofocus: true, onInput, onKeyDown })}
-    ${text && table(found, [['Name', ([, page, name, text]) => link(page, name, text)], ['Kind', ([kind]) => kind]])}`;
+    ${text && table(found, [['Name', ([, page, name, text]) => link(page, name, text)], ['Type', ([kind]) => kind]])}`;
 }

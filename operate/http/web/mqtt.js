@@ -7,13 +7,13 @@ const [SUBSCRIBE, SUBACK, UNSUBSCRIBE, UNSUBACK, PINGREQ, DISCONNECT] = [8, 9, 1
 const KEEP_ALIVE_S = 120;
 
 const REASONS = {
-  0x00: 'accepted', 0x10: 'accepted, but nobody subscribes', 0x81: 'malformed packet', 0x82: 'protocol error',
-  0x85: 'client identifier not valid', 0x86: 'wrong user name or password', 0x87: 'not authorized', 0x8a: 'banned',
-  0x8b: 'the broker is stopping', 0x8e: 'session taken over', 0x8f: 'invalid filter', 0x90: 'invalid topic',
-  0x95: 'packet too large', 0x97: 'quota exceeded', 0x98: 'disconnected by an operator', 0x99: 'invalid payload',
+  0x00: 'accepted', 0x10: 'no matching subscribers', 0x81: 'malformed packet', 0x82: 'protocol error',
+  0x85: 'invalid client ID', 0x86: 'bad username or password', 0x87: 'not authorized', 0x8a: 'banned',
+  0x8b: 'server shutting down', 0x8e: 'session taken over', 0x8f: 'invalid topic filter', 0x90: 'invalid topic',
+  0x95: 'packet too large', 0x97: 'quota exceeded', 0x98: 'administrative action', 0x99: 'invalid payload',
 };
 
-const reason = (code) => REASONS[code] ?? `reason 0x${code.toString(16)}`;
+const reason = (code) => REASONS[code] ?? `reason code 0x${code.toString(16)}`;
 const utf8 = (text) => [...new TextEncoder().encode(text)];
 const u16 = (number) => [number >> 8, number & 255];
 const string = (text) => [...u16(utf8(text).length), ...utf8(text)];
@@ -35,7 +35,7 @@ export class MqttClient {
   /** Requests without an answer, by packet identifier. CONNECT has 0. */
   #waiting = new Map();
   #lastId = 0;
-  #ending = 'the connection has ended';
+  #ending = 'connection closed';
   #onMessage;
 
   constructor({ id, user, password }, onMessage, onClose) {

@@ -36,7 +36,7 @@ const GROUPS = [
       { path: 'clients', title: 'Clients', key: 'c', view: Clients },
       { path: 'devices', title: 'Devices', key: 'd', view: Devices },
       { path: 'bridges', title: 'Bridges', key: 'b', view: Bridges },
-      { path: 'test', title: 'Test', key: 'm', view: TestClient },
+      { path: 'test', title: 'Test client', key: 'm', view: TestClient },
     ],
   },
   {
@@ -53,7 +53,7 @@ const GROUPS = [
     icon: 'store',
     pages: [
       { path: 'cluster', title: 'Cluster', key: 'n', view: Cluster },
-      { path: 'store', title: 'Store', key: 's', view: Store },
+      { path: 'store', title: 'Storage', key: 's', view: Store },
       { path: 'access', title: 'Access', key: 'u', view: Access },
       { path: 'settings', title: 'Settings', key: 'e', view: Settings },
     ],

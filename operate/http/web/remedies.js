@@ -13,15 +13,20 @@ const BAN_S = 3_600;
 /** Pages for the alarms that name no subject. */
 const PAGES = {
   access_files: 'access',
-  bridge_ring: 'bridges',
+  bridge_loop: 'bridges',
   certificate: 'settings',
   disk: 'queues',
   memory: 'queues',
-  rule_rests: 'rules',
+  rule_suspended: 'rules',
   rule_field: 'rules',
   store: 'store',
   twins_full: 'devices',
 };
+
+/** Labels for the alarms which mean that a rule is not processing its messages. */
+export const RULE_FAULTS = { rule_failing: 'failing', rule_suspended: 'suspended' };
+
+export const ruleLink = (rule, text = rule) => html`<a href=${href('rules', { rule })}>${text}</a>`;
 
 /** Keeps a remedy that destroys data or locks somebody out behind a second click. */
 function LastResort({ children }) {
@@ -39,10 +44,10 @@ const edit = (page, name, label) =>
 export function sendBack(name) {
   async function work() {
     const { moved, refused, unreadable } = await request('post', '/queues/{name}/move', { name }, {});
-    return `${count(moved)} went back, ${count(refused + unreadable)} stay here.`;
+    return `${count(moved)} requeued, ${count(refused + unreadable)} could not be moved.`;
   }
   const canReturn = name.startsWith('$dead/') && !name.startsWith('$dead/$log/');
-  return canReturn && action('operator', 'Send back', work, `Send the messages of ${name} back to their queue?`);
+  return canReturn && action('operator', 'Requeue', work, `Move all messages in ${name} back to their original queue?`);
 }
 
 /** Returns a button that bans a client for an hour. */
@@ -50,16 +55,16 @@ export function ban(who, reason) {
   async function work() {
     const until = Math.round(frame().unix_ms / 1e3) + BAN_S;
     await request('post', '/banned', {}, { as: 'clientid', who, reason, until });
-    return 'Banned. Settings can lift the ban.';
+    return 'Client banned. You can remove the ban in Settings.';
   }
-  return action('operator', 'Ban for an hour', work, `Disconnect ${who}, and refuse it for an hour?`);
+  return action('operator', 'Ban for 1 hour', work, `Disconnect ${who} and ban it for 1 hour?`);
 }
 
 /** Returns a button that removes a lost node for good. */
 export function forget(name) {
   const work = () => request('delete', '/cluster/nodes/{name}', { name });
-  const question = `Forget ${name} for good? Messages that only ${name} has are lost, and it is refused if it returns.`;
-  return action('administrator', 'Forget the node', work, question);
+  const question = `Permanently remove ${name}? It cannot reconnect, and messages stored only there will be lost.`;
+  return action('administrator', 'Remove node', work, question);
 }
 
 function ofQueue(kind, name) {
@@ -68,17 +73,17 @@ function ofQueue(kind, name) {
   const isPaused = frame().queues.some((one) => one.name === name && one.is_paused);
   return [
     sendBack(name),
-    isPaused && action('operator', 'Resume deliveries', resume),
-    ['queue_full', 'queue_fills'].includes(kind) && edit('queues', name, 'Raise the limit'),
-    lastResort(action('operator', 'Purge', purge, `Purge all messages of ${name}? Nobody gets them then.`)),
+    isPaused && action('operator', 'Resume delivery', resume),
+    ['queue_full', 'queue_filling'].includes(kind) && edit('queues', name, 'Increase limit'),
+    lastResort(action('operator', 'Purge', purge, `Purge all messages from ${name}? This cannot be undone.`)),
   ];
 }
 
 function ofBridge(kind, name) {
-  const retry = () => request('post', '/bridges/{name}/retry', { name }).then(() => 'The bridge tries again.');
+  const retry = () => request('post', '/bridges/{name}/retry', { name }).then(() => 'Reconnecting…');
   return [
     kind === 'bridge_down' && action('operator', 'Retry now', retry),
-    edit('bridges', name, kind === 'bridge_full' ? 'Raise the limit' : 'Edit the bridge'),
+    edit('bridges', name, kind === 'bridge_full' ? 'Increase limit' : 'Edit bridge'),
   ];
 }
 
@@ -90,14 +95,14 @@ function ofClient(kind, clientid) {
     case 'slow_consumer':
       return action('operator', `Disconnect ${name}`, end(false), `Disconnect ${clientid}?`);
     case 'queue_overflow':
-      return lastResort(action('operator', `End the session of ${name}`, end(true), 'Drop its waiting messages?'));
+      return lastResort(action('operator', `Delete session of ${name}`, end(true), 'Discard its queued messages?'));
     case 'connect_refused':
     case 'not_authorized':
     case 'subscribe_denied':
-      return may('administrator') && html`<a class="button" href=${href('access')}>Change the access</a>`;
+      return may('administrator') && html`<a class="button" href=${href('access')}>Edit permissions</a>`;
     case 'flapping':
     case 'reconnects':
-    case 'two_devices':
+    case 'duplicate_client_id':
       return lastResort(ban(clientid, `alarm ${kind}`));
   }
 }
@@ -107,18 +112,19 @@ function remedies({ name, bridge, client, log, node, queue }) {
   if (bridge) return ofBridge(name, bridge);
   if (queue) return ofQueue(name, queue);
   if (client) return ofClient(name, client);
-  if (name === 'log_room' && log) return edit('logs', log, 'Change the limits');
+  if (name === 'log_disk_full' && log) return edit('logs', log, 'Edit limits');
   return name === 'node' && node && lastResort(forget(node));
 }
 
 /** @param {Alarm} alarm */
-function target({ name, bridge, client, log, node, queue }) {
-  if (bridge) return link('bridges', bridge, 'bridge →');
-  if (queue) return link('queues', queue, 'queue →');
-  if (client) return link('clients', client, 'client →');
-  if (log) return link('logs', log, 'log →');
+function target({ name, bridge, client, log, node, queue, rule }) {
+  if (rule) return ruleLink(rule, 'View rule');
+  if (bridge) return link('bridges', bridge, 'View bridge');
+  if (queue) return link('queues', queue, 'View queue');
+  if (client) return link('clients', client, 'View client');
+  if (log) return link('logs', log, 'View log');
   const page = node ? 'cluster' : PAGES[name];
-  return page && link(page, '', `${page} →`);
+  return page && link(page, '', `View ${page === 'store' ? 'storage' : page}`);
 }
 
 /**
@@ -128,7 +134,7 @@ function target({ name, bridge, client, log, node, queue }) {
 export function alarmList(all, isAtSubject = false) {
   /** @param {Alarm} one */
   const row = (one) => {
-    const key = [one.name, one.bridge, one.client, one.log, one.node, one.queue].join();
+    const key = [one.name, one.bridge, one.client, one.log, one.node, one.queue, one.rule].join();
     return finding(one, key, !isAtSubject && html`<div class="remedies">${target(one)}${remedies(one)}</div>`);
   };
   return html`<ul class="findings">${all.map(row)}</ul>`;

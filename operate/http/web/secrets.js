@@ -9,10 +9,10 @@ function Secrets({ advice, text }) {
   // Browsers offer `navigator.clipboard` only with HTTPS or on localhost, and a gateway often has neither.
   function copy() {
     if (element.current) getSelection()?.selectAllChildren(element.current);
-    setOutcome(document.execCommand('copy') ? 'Copied.' : 'The browser does not allow it: copy the selected text.');
+    setOutcome(document.execCommand('copy') ? 'Copied.' : 'Copy failed. Copy the selected text manually.');
   }
   return html`
-    <p>${prose(advice)} The broker keeps only a hash, and cannot show a secret again.</p>
+    <p>${prose(advice)} Copy it now. Secrets are stored as hashes and cannot be shown again.</p>
     <pre ref=${element}>${text}</pre>
     <div class="row"><button onClick=${copy}>Copy</button><p role="status">${outcome}</p></div>`;
 }

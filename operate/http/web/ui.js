@@ -37,10 +37,18 @@ export const code = (text) => html`<code>${text}</code>`;
 export const prose = (text) => text.split('`').map((part, at) => (at % 2 ? code(part) : part));
 
 const SIGNS = { fine: '✓', warning: '▲', fault: '✕' };
+const SEVERITY_LABELS = { fine: 'OK', warning: 'Warning', fault: 'Error' };
+
+export const sign = (severity) =>
+  html`<span role="img" aria-label=${SEVERITY_LABELS[severity]}>${SIGNS[severity]}</span>`;
 
 export const trouble = (severity, text) => html`<small class=${severity}>${SIGNS[severity]} ${text}</small>`;
 
-export const problem = (text) => text && html`<p role="alert" class="fault">✕ ${prose(text)}</p>`;
+/** Shows a string, or an error with its hint. */
+export const problem = (error) => error && html`
+  <p role="alert" class="fault">
+    ✕ ${prose(error.message ?? error)}${error.hint && html`<small>Hint: ${prose(error.hint)}</small>`}
+  </p>`;
 
 /** Explains an empty page with the command that fills the page. */
 export const hint = (text, command) => html`
@@ -53,6 +61,8 @@ export const heading = (title, note, ...buttons) => html`
     <div class="row actions">${buttons}</div>
   </div>`;
 
+export const requiresRole = (role, subject) => html`<p class="muted">${subject} requires the ${role} role.</p>`;
+
 export const pending = (error) => problem(error) || html`<p class="muted">Loading…</p>`;
 
 /** Keeps a `--` only before a name that looks like an option. */
@@ -63,9 +73,9 @@ function commandLine(words) {
 
 export const asCommand = (words, address) => html`
   <details class="command">
-    <summary>As command</summary>
+    <summary>CLI and API equivalents</summary>
     <pre>${commandLine(words.filter(Boolean))}${'\n'}curl -u KEY:SECRET ${quote(address)}</pre>
-    <small>Add <code>-p PORT</code> and <code>-u USER -P PASSWORD</code> to <code>primer</code> where needed.</small>
+    <small>Add <code>-p PORT</code> and <code>-u USER -P PASSWORD</code> to <code>primer</code> if needed.</small>
   </details>`;
 
 /** Shows pairs of a name and a value, each with an optional note. */
@@ -75,12 +85,12 @@ export function figures(all) {
 }
 
 /** @param {import('./live.js').Schemas['Finding']} one */
-export const finding = ({ severity, text, nodes, advice }, key, buttons) => html`
+export const finding = ({ severity, text, nodes, hint }, key, buttons) => html`
   <li key=${key} class=${severity}>
-    <span role="img" aria-label=${severity}>${SIGNS[severity]}</span>
+    ${sign(severity)}
     <div>
       ${prose(text.replace(/(\d) (?=[smhd]\b)/g, '$1\u00a0'))}
-      <small>${nodes.length > 0 && `at ${nodes.join(', ')} · `}${prose(advice)}</small>
+      <small>${nodes.length > 0 && `on ${nodes.join(', ')}${hint ? ' · ' : ''}`}${prose(hint)}</small>
     </div>
     ${buttons}
   </li>`;
@@ -90,9 +100,9 @@ export const finding = ({ severity, text, nodes, advice }, key, buttons) => html
  * @template T
  * @param {T[] | undefined} rows
  * @param {[string, (row: T) => unknown, string?][]} columns
- * @param {{empty?: unknown, error?: string, key?: (row: T) => unknown}} options
+ * @param {{empty?: unknown, error?: Error, key?: (row: T) => unknown}} options
  */
-export function table(rows, columns, { empty = 'None.', error, key } = {}) {
+export function table(rows, columns, { empty = 'No data', error, key } = {}) {
   if (!rows) return pending(error);
   if (!rows.length) return typeof empty === 'string' ? html`<p class="empty">${empty}</p>` : empty;
   const unnamed = html`<span class="unseen">Action</span>`;
@@ -114,7 +124,7 @@ function merged(all) {
   return [...first.values()];
 }
 
-const KINDS = { drop: 'dropped', refusal: 'refused', ending: 'gone' };
+const KINDS = { drop: 'dropped', refusal: 'rejected', ending: 'disconnected' };
 
 /** @param {import('./live.js').Schemas['Incident']} one */
 const change = (one) => html`
@@ -124,11 +134,11 @@ const change = (one) => html`
 /** @param {import('./live.js').Schemas['Incident'][] | undefined} all */
 export const incidents = (all, rowsMax = Infinity) => table(all && merged(all).slice(0, rowsMax), [
   ['Time', (one) => clock(one.unix_ms), 'tight'],
-  ['Incident', (one) => one.kind === 'change' ? change(one) : html`
-    ${link('clients', one.client, one.client || '(no name)')}
+  ['Event', (one) => one.kind === 'change' ? change(one) : html`
+    ${link('clients', one.client, one.client || '(no client ID)')}
     ${` · ${one.count > 1 ? `${count(one.count)} × ` : ''}${KINDS[one.kind]} `}${code(one.topic)}
     <small>${[one.detail, one.from, one.kind === 'refusal' && one.user].filter(Boolean).join(' · ')}</small>`],
-], { empty: 'Nothing has happened.' });
+], { empty: 'No recent events' });
 
 /** Shows a share from 0 to 1. */
 export const meter = (share) => html`<span class="meter" style=${{ '--fill': `${100 * share}%` }} />`;
@@ -165,7 +175,7 @@ export function useWork() {
       const said = await work();
       set([false, typeof said === 'string' && html`<p role="status">${prose(said)}</p>`]);
     } catch (error) {
-      set([false, problem(error.message)]);
+      set([false, problem(error)]);
     }
     update({ changes: state.changes + 1 });
   }
@@ -173,7 +183,7 @@ export function useWork() {
 }
 
 /** Labels of the buttons that destroy data. */
-const DESTRUCTIVE = /^(Delete|Remove|Purge|Forget|End the session)/;
+const DESTRUCTIVE = /^(Delete|Remove|Purge)/;
 
 function Action({ label, work, question }) {
   const { isBusy, outcome, run } = useWork();
@@ -229,5 +239,5 @@ export function Payload({ data, size = data.length }) {
   return html`
     <span class="switches">${Object.keys(views).filter((name) => views[name]).map(button)}</span>
     <pre>${views[view] ?? text}</pre>
-    <small>${head.length < size && `The first ${count(head.length)} of `}${count(size)} bytes</small>`;
+    <small>${head.length < size && `Showing ${count(head.length)} of `}${count(size)} bytes</small>`;
 }

@@ -85,7 +85,7 @@ def test_an_overflow_of_the_record_is_an_error_until_clear(mqtt_broker, dial, mo
 
 def test_mistakes_are_explained(mqtt_broker, dial):
     dial("sensor")
-    with pytest.raises(WaitTimeout, match=r"CONNACK client='senor': expected 1, saw 0\nclient 'sensor'"):
+    with pytest.raises(WaitTimeout, match=r"CONNACK client='senor': expected 1, got 0\nclient 'sensor'"):
         mqtt_broker.wait_for("CONNACK", client="senor", timeout=0)
-    with pytest.raises(ValueError, match="choose from"):
+    with pytest.raises(ValueError, match="kind must be one of"):
         mqtt_broker.packets("puback")

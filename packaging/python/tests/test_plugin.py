@@ -39,7 +39,9 @@ def test_failures_show_the_packets_also_under_xdist(pytester):
     result = pytester.runpytest_subprocess("-n", "2")
     result.assert_outcomes(failed=1, errors=1)
     for topic in ("in/setup", "in/call"):
-        result.stdout.fnmatch_lines(["*MQTT packets of mqtt_broker*", f"*-> PUBLISH*topic='{topic}'*", "*Log of*"])
+        result.stdout.fnmatch_lines(
+            ["*Captured MQTT packets (mqtt_broker)*", f"*-> PUBLISH*topic='{topic}'*", "*Captured broker log*"]
+        )
 
 
 def test_the_broker_dies_with_pytest(pytester, monkeypatch):

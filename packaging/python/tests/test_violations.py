@@ -47,5 +47,5 @@ def test_a_takeover_is_no_violation(mqtt_broker, dial):
 @pytest.mark.parametrize("mqtt_broker_config", ['access.users = ["ada:secret"]\nlog.level = "error"'])
 def test_a_refused_login_is_no_violation(mqtt_broker, dial):
     assert dial().ask(connect("a"))[3] != 0
-    assert "refused" in mqtt_broker.wait_for_close("a").reason
+    assert "authentication failed" in mqtt_broker.wait_for_close("a").reason
     assert mqtt_broker.violations() == []

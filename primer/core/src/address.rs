@@ -126,7 +126,7 @@ pub struct Target<'a> {
 /// Error for a topic name that cannot be published to: a shared subscription, or a delay without a valid
 /// number or topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the topic cannot be published to")]
+#[error("publishing to this topic is not allowed")]
 pub struct TargetError;
 
 impl<'a> Target<'a> {

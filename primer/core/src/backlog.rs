@@ -85,7 +85,7 @@ impl Bounds {
     }
 }
 
-/// Position of a message in its queue. Positions ascend and are never reused.
+/// The position of a message in its queue. Positions always increase and are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64);
 

@@ -33,7 +33,7 @@ use std::collections::VecDeque;
 
 /// Proof that one destination has accepted a message under its own policy.
 #[derive(Debug)]
-#[must_use = "an acceptance that nobody counts leaves its publisher without an answer"]
+#[must_use = "the publisher is not acknowledged unless this is counted"]
 pub struct Accepted {
     _only_here: (),
 }
@@ -60,80 +60,90 @@ pub trait Durable {
     fn outcome(&self, commit: Self::CommitId) -> Option<Result<(), Refused>>;
 }
 
-/// Reason why a destination did not accept a message. The destination has stored nothing, and the
-/// publisher may try again.
+/// The reason a destination refused a message. Unless the variant says otherwise, nothing was stored and the publisher
+/// may retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refused {
-    /// The queue is at its high watermark and its policy is to reject.
-    #[error("the queue is full")]
+    /// The queue has reached its high watermark and is configured to reject new messages.
+    #[error("queue is full")]
     QueueFull,
-    /// The node's memory budget is spent.
-    #[error("the node's memory budget is spent")]
+    /// The node has reached its memory limit.
+    #[error("memory limit reached")]
     MemoryFull,
     /// The node's disk is full.
-    #[error("the node's disk is full")]
+    #[error("disk is full")]
     DiskFull,
-    /// The node's disk budget is spent.
-    #[error("the node's disk limit is used up")]
+    /// The node has reached its disk limit.
+    #[error("disk limit reached")]
     DiskLimit,
-    /// The node's disk does not accept writes.
-    #[error("the node's disk does not take writes")]
+    /// The node cannot write to its disk.
+    #[error("disk is not writable")]
     DiskFailed,
-    /// The node's disk is too slow for the current rate of publishes.
-    #[error("the node's disk is too slow for what is published")]
+    /// The node's disk cannot keep up with the publish rate.
+    #[error("disk cannot keep up with the publish rate")]
     Overloaded,
-    /// A store with a limited number of entries (retained, delayed) is full.
-    #[error("the store is full")]
+    /// The limit on retained or delayed messages has been reached.
+    #[error("retained or delayed message limit reached")]
     StoreFull,
-    /// The publisher is not authorised to publish to the topic.
+    /// The publisher is not authorized to publish to the topic.
     #[error("not authorized to publish to this topic")]
     NotAuthorized,
-    /// The node is stopping.
-    #[error("the node is stopping")]
+    /// The node is shutting down.
+    #[error("node is shutting down")]
     Stopping,
-    /// The topic has no destination that can be published to.
-    #[error("this topic cannot be published to")]
+    /// The topic is not a valid publish destination.
+    #[error("publishing to this topic is not allowed")]
     InvalidTopic,
     /// The queue was deleted.
-    #[error("the queue was deleted")]
+    #[error("queue was deleted")]
     Deleted,
-    /// Fewer nodes answer than a message needs copies, and the policy is to reject.
-    #[error("too few nodes answer for the copies of the message")]
+    /// Too few nodes are reachable to replicate the message, and the policy is to reject it.
+    #[error("not enough nodes available to replicate the message")]
     TooFewCopies,
-    /// The node is a witness.
-    #[error("this node is a witness, and takes no messages: use another node")]
+    /// The node is a witness, which does not store messages.
+    #[error("witness nodes do not accept messages")]
     Witness,
     /// The log does not exist.
-    #[error("there is no such log: create it first")]
+    #[error("log not found")]
     NoSuchLog,
-    /// The replicas or the voters of the log do not answer. The message may be appended nevertheless.
-    #[error("the log is out of reach")]
+    /// The log's replicas or voters are unreachable. The message may still be appended.
+    #[error("log is unavailable")]
     LogBlocked,
     /// The message is too large for a log.
-    #[error("the message is too large for a log")]
+    #[error("message exceeds the maximum log record size")]
     RecordTooLarge,
-    /// The producer of a record is invalid.
-    #[error("`primer-producer` and `primer-epoch` have 200 bytes at most, and need a number in `primer-seq`")]
+    /// The record's producer headers are invalid.
+    #[error("`primer-producer` and `primer-epoch` must be at most 200 bytes long and require a numeric `primer-seq`")]
     InvalidProducer,
-    /// The payload of a publish to `$ack/TOKEN` is no answer of a worker.
-    #[error("an answer is `ack`, `nack`, `nack 30s`, `reject`, `reject REASON`, `extend` or `extend 5m`")]
+    /// The payload published to `$ack/TOKEN` is not a valid worker response.
+    #[error("acknowledgment must be `ack`, `nack`, `nack 30s`, `reject`, `reject REASON`, `extend` or `extend 5m`")]
     InvalidAnswer,
-    /// The token in `$ack/TOKEN` is not that of a message that the publisher holds.
-    #[error("this connection holds no such message: it was answered, its lease is over, or it went to another one")]
+    /// The token in `$ack/TOKEN` does not match a message leased to this client.
+    #[error("lease not found: it was already settled, has expired, or belongs to another connection")]
     NoLease,
-    /// A mapping rule refused the message, with this reason code of MQTT 5.0.
-    #[error("a rule refused the message")]
+    /// A mapping rule refused the message with this MQTT 5.0 reason code.
+    #[error("message rejected by a rule")]
     ByRule(u8),
-    /// Another node refused the message, with this reason code of MQTT 5.0.
-    #[error("another node refused the message")]
+    /// Another node refused the message with this MQTT 5.0 reason code.
+    #[error("message rejected by another node")]
     ByNode(u8),
+}
+
+impl primer_diagnostic::Hint for Refused {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Witness => Some("connect to another node".to_owned()),
+            Self::NoSuchLog => Some("create the log with `primer log create NAME`".to_owned()),
+            _ => None,
+        }
+    }
 }
 
 /// Proof that every destination of a publish (or of the opening of a session) has accepted. Not `Clone`: one proof
 /// allows one acknowledgement.
 #[derive(Debug)]
-#[must_use = "a proof that is not turned into an acknowledgement leaves the publisher waiting"]
+#[must_use = "the publisher keeps waiting unless this is turned into an acknowledgment"]
 pub struct Committed<T> {
     token: T,
     reached: bool,
@@ -264,7 +274,7 @@ impl<T> Notifier<T> {
     /// [`reach`](Self::reach) before.
     pub fn answer(&mut self, ack: PendingAck, answer: Result<Accepted, Refused>) {
         if let Some(open) = self.find(ack) {
-            assert!(open.waiting > 0, "an answer came that nobody expected");
+            assert!(open.waiting > 0, "unexpected answer");
             open.waiting -= 1;
         }
         self.record_silently(ack, answer);

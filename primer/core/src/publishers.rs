@@ -53,11 +53,11 @@ impl TrimCause {
         let limit = match self.limit {
             Limit::Watermark(Measure::Messages) => messages_setting,
             Limit::Watermark(Measure::Bytes) => bytes_setting,
-            Limit::Memory => "the memory limit",
-            Limit::Disk => "the disk limit",
+            Limit::Memory => "memory limit",
+            Limit::Disk => "disk limit",
         };
-        let of_user = self.user.as_ref().map(|user| format!(" of user {user}")).unwrap_or_default();
-        format!("{limit} was reached; dropped the oldest messages{of_user}")
+        let of_user = self.user.as_ref().map(|user| format!(" from user {user:?}")).unwrap_or_default();
+        format!("{limit} reached; dropped the oldest messages{of_user}")
     }
 }
 

@@ -30,8 +30,8 @@ pub fn size(text: &str) -> Result<u64, String> {
         .parse()
         .ok()
         .filter(|_| factor > 0)
-        .ok_or_else(|| format!("`{text}` is not a size; examples: 1048576, 1024K, 1M, 1G"))?;
-    number.checked_mul(factor).ok_or_else(|| format!("`{text}` is too large"))
+        .ok_or_else(|| format!("invalid size {text:?}: expected a value such as 1048576, 1024K, 1M or 1G"))?;
+    number.checked_mul(factor).ok_or_else(|| format!("size {text:?} is too large"))
 }
 
 /// Parses a time: a number of seconds, or a text as for [`duration_ms`].
@@ -42,8 +42,8 @@ pub fn time(text: &str) -> Result<Duration, String> {
     let seconds = text.parse::<f64>().ok().map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
     match seconds.or_else(|| duration(text)) {
         Some(time) if time <= TIME_MAX => Ok(time),
-        Some(_) => Err(format!("`{text}` is out of range: 0 to 100 years")),
-        None => Err(format!("`{text}` is not a time; examples: 1.5, 500ms, 30s, 5m, 2h, 7d, 1h30m")),
+        Some(_) => Err(format!("duration {text:?} is out of range: must be between 0 and 100 years")),
+        None => Err(format!("invalid duration {text:?}: expected a value such as 1.5, 500ms, 30s, 5m, 7d or 1h30m")),
     }
 }
 

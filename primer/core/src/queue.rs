@@ -116,7 +116,7 @@ pub struct Receipt {
 
 /// The lease is over, because its time was up or the message is gone. The message has not changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the lease of this message is over")]
+#[error("message lease has expired")]
 pub struct Stale;
 
 /// Queue with consumer groups.

@@ -7,33 +7,33 @@ use crate::{address::SHARE, text};
 /// Maximum length of a topic name or filter, in bytes [MQTT-4.7.3-3].
 pub const TOPIC_BYTES_MAX: usize = 65_535;
 
-/// Reason why a text is not a valid topic name or topic filter.
+/// The reason a string is not a valid topic name or topic filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopicError {
-    /// The text is empty [MQTT-4.7.3-1].
-    #[error("is empty")]
+    /// The string is empty [MQTT-4.7.3-1].
+    #[error("must not be empty")]
     Empty,
-    /// The text contains U+0000 [MQTT-4.7.3-2].
-    #[error("holds U+0000")]
+    /// The string contains U+0000 [MQTT-4.7.3-2].
+    #[error("null characters are not allowed")]
     Nul,
-    /// The text contains a control character or a non-character ([`text`](crate::text)).
-    #[error("holds a control character or a non-character, which clients refuse (MQTT 5.0, 1.5.4)")]
+    /// The string contains a control character or a Unicode noncharacter (see [`text`](crate::text)).
+    #[error("control characters and Unicode noncharacters are not allowed")]
     Character,
-    /// The text is longer than [`TOPIC_BYTES_MAX`] [MQTT-4.7.3-3].
-    #[error("is longer than 65,535 bytes")]
+    /// The string is longer than [`TOPIC_BYTES_MAX`] [MQTT-4.7.3-3].
+    #[error("must be at most 65,535 bytes long")]
     TooLong,
     /// The topic name contains a wildcard character [MQTT-4.7.1-1].
-    #[error("is a topic name and holds a wildcard character")]
+    #[error("wildcards are not allowed")]
     Wildcard,
-    /// A `#` is not the whole last level ([MQTT-4.7.1-2]; 4.7.1-1 in MQTT 5.0).
-    #[error("has a '#' that is not the whole last level")]
+    /// A `#` is not alone in the last level ([MQTT-4.7.1-2]; 4.7.1-1 in MQTT 5.0).
+    #[error("'#' must occupy an entire level and must be last")]
     MultiLevel,
-    /// A `+` is not a whole level ([MQTT-4.7.1-3]; 4.7.1-2 in MQTT 5.0).
-    #[error("has a '+' that is not a whole level")]
+    /// A `+` does not occupy an entire level ([MQTT-4.7.1-3]; 4.7.1-2 in MQTT 5.0).
+    #[error("'+' must occupy an entire level")]
     SingleLevel,
     /// A shared subscription has no valid share name or no filter [MQTT-4.8.2-1], [MQTT-4.8.2-2].
-    #[error("is a shared subscription without a share name and a filter")]
+    #[error("shared subscriptions must have the form $share/GROUP/FILTER")]
     Share,
 }
 

@@ -28,10 +28,10 @@ pub const FILTER_LEVELS_MAX: usize = 200;
 #[non_exhaustive]
 pub enum TrieError {
     /// The filter has more than [`FILTER_LEVELS_MAX`] levels.
-    #[error("the filter has more than {FILTER_LEVELS_MAX} levels")]
+    #[error("topic filter must have at most {FILTER_LEVELS_MAX} levels")]
     TooDeep,
     /// The trie has the maximum number of nodes.
-    #[error("the subscription trie is full")]
+    #[error("subscription table is full")]
     Full,
 }
 

@@ -4,8 +4,8 @@ use core::fmt;
 
 use primer_core::time::ClusterTime;
 
-/// Identifier of a node: a random number that is created with the node's store. A node with an empty disk is a new
-/// node.
+/// A unique node ID, generated at random when the node's store is created. A node that starts with an empty data
+/// directory gets a new ID.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 

@@ -1,4 +1,4 @@
-//! Counters of messages that ended without a delivery, by reason. No message is dropped without being counted.
+//! Counters for undelivered messages, by reason. Every dropped message is counted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,7 +6,7 @@ use primer_core::commit::Refused;
 
 macro_rules! reasons {
     ($($variant:ident, $name:literal, $text:literal;)*) => {
-        /// Reason why a message was not delivered.
+        /// The reason a message was not delivered.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
         pub enum Reason {
@@ -17,7 +17,7 @@ macro_rules! reasons {
             /// All reasons.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
 
-            /// Returns the reason in words.
+            /// Returns a human-readable description.
             #[must_use]
             pub const fn text(self) -> &'static str {
                 match self {
@@ -25,7 +25,7 @@ macro_rules! reasons {
                 }
             }
 
-            /// Returns the name in metrics and `$SYS` topics.
+            /// Returns the name used in metrics and `$SYS` topics.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }
@@ -35,36 +35,36 @@ macro_rules! reasons {
 }
 
 reasons! {
-    QueueOverflow, "queue_overflow", "Trimmed from a queue at its high watermark.";
-    QueueFull, "queue_full", "Refused by a queue at its high watermark; the publisher was told.";
-    Expired, "expired", "Its time to live passed before it could be delivered.";
-    SlowConsumer, "slow_consumer", "QoS 0 to a consumer whose buffer was full.";
-    NodeBehind, "node_behind", "Another node of the cluster was away, or too slow.";
-    TooFewCopies, "too_few_copies", "Too few nodes of the cluster answered; the publisher was told.";
-    Offline, "offline", "QoS 0 to a session without a connection.";
-    TooLarge, "too_large", "Larger than the consumer's maximum packet size.";
-    MemoryFull, "memory_full", "The node's memory budget was spent.";
-    DiskFull, "disk_full", "The node's disk budget was spent, or its disk full; the publisher was told.";
-    DiskFailed, "disk_failed", "The node's disk did not take it; the publisher was told.";
-    Overloaded, "overloaded", "More was published than the node's disk takes; the publisher was told.";
-    Evicted, "evicted", "Trimmed from a queue because the node's disk budget was spent.";
-    Damaged, "damaged", "Its record on the disk was damaged.";
-    StoreFull, "store_full", "The limit of retained or of delayed messages was reached.";
-    NotAuthorized, "not_authorized", "The publisher may not publish to the topic.";
-    NotReadable, "not_readable", "The consumer may not read the topic, or not any more.";
-    RejectedByConsumer, "rejected_by_consumer", "The consumer answered with an error.";
-    NoConsumer, "no_consumer", "Every member of its share group was gone.";
-    SessionEnded, "session_ended", "Its session ended before it could be delivered.";
-    Stopping, "stopping", "The node was stopping; the publisher was told.";
-    ByRule, "refused_by_rule", "A mapping rule refused it; the publisher was told.";
-    DroppedByRule, "dropped_by_rule", "A mapping rule dropped it.";
-    Abandoned, "abandoned", "Given at most once to a consumer that ended before it took it up.";
-    InvalidTopic, "invalid_topic", "The topic names no place that can be published to.";
-    Duplicate, "duplicate", "A log had the number of its producer already; the publisher was told.";
-    InvalidAnswer, "invalid_answer", "A worker's answer was malformed, or for a message that the worker did not hold.";
+    QueueOverflow, "queue_overflow", "Dropped from a queue that reached its high watermark.";
+    QueueFull, "queue_full", "Rejected because the queue reached its high watermark; the publisher was notified.";
+    Expired, "expired", "Expired before it could be delivered.";
+    SlowConsumer, "slow_consumer", "QoS 0 message dropped because the consumer's buffer was full.";
+    NodeBehind, "node_behind", "Another cluster node was unreachable or too slow.";
+    TooFewCopies, "too_few_copies", "Too few cluster nodes were reachable; the publisher was notified.";
+    Offline, "offline", "QoS 0 message dropped because the client was offline.";
+    TooLarge, "too_large", "Exceeded the consumer's maximum packet size.";
+    MemoryFull, "memory_full", "The memory limit was reached.";
+    DiskFull, "disk_full", "The disk was full or the disk limit was reached; the publisher was notified.";
+    DiskFailed, "disk_failed", "Could not be written to disk; the publisher was notified.";
+    Overloaded, "overloaded", "The disk could not keep up with the publish rate; the publisher was notified.";
+    Evicted, "evicted", "Evicted from a queue because the disk limit was reached.";
+    Damaged, "damaged", "The stored message was corrupt.";
+    StoreFull, "store_full", "The retained or delayed message limit was reached.";
+    NotAuthorized, "not_authorized", "The client was not authorized to publish to the topic.";
+    NotReadable, "not_readable", "The consumer was not, or no longer, authorized to read the topic.";
+    RejectedByConsumer, "rejected_by_consumer", "The consumer responded with an error.";
+    NoConsumer, "no_consumer", "The shared subscription had no members left.";
+    SessionEnded, "session_ended", "The session ended before the message could be delivered.";
+    Stopping, "stopping", "The node was shutting down; the publisher was notified.";
+    ByRule, "refused_by_rule", "Rejected by a mapping rule; the publisher was notified.";
+    DroppedByRule, "dropped_by_rule", "Dropped by a mapping rule.";
+    Abandoned, "abandoned", "Assigned to an at-most-once consumer that closed before receiving it.";
+    InvalidTopic, "invalid_topic", "The topic is not a valid publish destination.";
+    Duplicate, "duplicate", "The log already had this producer sequence number; the publisher was notified.";
+    InvalidAnswer, "invalid_answer", "An acknowledgment was malformed or did not match a lease held by the consumer.";
 }
 
-/// Returns the drop reason for a refusal.
+/// Returns the [`Reason`] under which a refused message is counted.
 #[must_use]
 pub const fn reason_of(why: Refused) -> Reason {
     match why {
@@ -86,7 +86,7 @@ pub const fn reason_of(why: Refused) -> Reason {
     }
 }
 
-/// Number of dropped messages by reason.
+/// Counts of dropped messages, by reason.
 #[derive(Debug, Default)]
 pub struct Drops {
     counts: [AtomicU64; Reason::ALL.len()],
@@ -105,13 +105,13 @@ impl Drops {
         }
     }
 
-    /// Returns the number of messages dropped for `reason` since the start.
+    /// Returns the number of messages dropped for `reason` since the node started.
     #[must_use]
     pub fn get(&self, reason: Reason) -> u64 {
         self.counts.get(reason as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
-    /// Returns the number of messages dropped since the start.
+    /// Returns the total number of messages dropped since the node started.
     #[must_use]
     pub fn total(&self) -> u64 {
         Reason::ALL.iter().map(|reason| self.get(*reason)).sum()

@@ -1,4 +1,4 @@
-//! Error types. Each belongs to one operation and documents what did not happen.
+//! Error types. Each type documents what state the failed operation leaves behind.
 
 #[doc(inline)]
 pub use primer_core::{commit::Refused, queue::name::NameError, topic::TopicError};

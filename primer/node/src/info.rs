@@ -1,4 +1,4 @@
-//! State and statistics of queues, groups, browsed pages and the members of a cluster.
+//! Status and statistics for queues, consumer groups, browse results and cluster members.
 
 #[doc(inline)]
 pub use primer_core::queue::{Counts, DeliveryState, GroupStats, Position};

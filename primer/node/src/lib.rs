@@ -1,23 +1,23 @@
-//! Durable message queue for embedding in a program. Opens no socket, unless it joins a cluster.
+//! An embeddable, durable message queue. It opens no sockets unless it joins a cluster.
 //!
 #![doc = include_str!("../README.md")]
 //!
 //! # Layers
 //!
-//! For readers of the source: each module imports only those before it.
+//! The source is organized in layers. Each module imports only from those listed before it.
 //!
 //! 1. `system`, `clock`, `watched`, `budget`, `drops`: the operating system, time, memory and counters.
-//! 2. `store`: the durable store, as a node uses it.
+//! 2. `store`: the node's interface to the durable store.
 //! 3. `cluster`: the links to other nodes, and the replicated table.
-//! 4. `services`: all of the above for one node, and the handles that keep a node alive.
-//! 5. `definition`, `message`, `commands`: the settings of queues, messages, and the form of commands.
+//! 4. `services`: a node's instances of the above, and the handles that keep a node alive.
+//! 5. `definition`, `message`, `commands`: queue settings, messages and the command interface.
 //! 6. `table`, `limits`: tables, keyed tables and broadcasts, and the fixed limits.
 //! 7. `queue`, `subscription`: queues with their consumers and replicas, and subscriptions to topics.
 //! 8. `log`: logs, whose outboxes are queues.
-//! 9. `node`: the owner of all parts, the handle of a queue, publishes and transactions.
-//! 10. `tls`, `builder`: encrypted links, and the start of a node.
-//! 11. `frontend`: what a server needs to put a protocol in front of a node.
-//! 12. `error`, `info`, `internal`: paths under which other crates find items.
+//! 9. `node`: the node itself, queue handles, publishing and transactions.
+//! 10. `tls`, `builder`: encrypted links and node startup.
+//! 11. `frontend`: the interface for protocol servers built on a node.
+//! 12. `error`, `info`, `internal`: re-exports for other crates.
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod budget;
@@ -48,6 +48,8 @@ mod watched;
 
 #[doc(inline)]
 pub use primer_core::queue::{GroupOptions, Mode, Order};
+#[doc(inline)]
+pub use primer_diagnostic::{Diagnostic, Hint};
 
 #[doc(inline)]
 pub use self::cluster::{ClusterOptions, CopySync, NodeId, Redundancy, UnderReplicated};

@@ -1,4 +1,4 @@
-//! Fixed limits, not configurable.
+//! Fixed limits that cannot be configured.
 
 use std::time::Duration;
 
@@ -7,15 +7,16 @@ pub use crate::{
     table::{TABLE_BYTES_MAX, TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
 };
 
-/// Share of the disk limit above which a node prefers other nodes for copies, in percent. Further copies would make the
-/// store evict messages.
+/// Disk usage, as a percentage of the disk limit, above which new replicas are preferably placed on other nodes. This
+/// keeps replicas from forcing the store to evict messages.
 pub const COPIES_DISK_PERCENT: u64 = 60;
 
-/// Time in which the leader of a queue has to answer another node. Covers a take-over, and a page from a slow disk. A
-/// move may take longer once it has begun.
+/// How long a node waits for a queue's leader to respond. This allows for a failover and for reading a page from a slow
+/// disk. A move may take longer once it has started.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time after which an answer about the cluster goes without a node. The first overview of a node takes a second.
+/// How long a cluster-wide query waits for a node before returning without it. A node's first overview takes one
+/// second.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Size of an allocation that the copies of small messages share on their way to another node.

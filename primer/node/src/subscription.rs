@@ -131,15 +131,17 @@ impl Subscriptions {
     }
 }
 
-/// [`Stream`] of the messages that are published to topics. Messages that arrive while the buffer is full are dropped
-/// and counted. A program that must not miss any message consumes a queue that is bound to the topics.
+/// A [`Stream`] of messages published to matching topics.
+///
+/// Messages that arrive while the buffer is full are dropped and counted. If you cannot afford to miss messages,
+/// consume from a queue bound to the topics instead.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let node = primer::Node::builder().start().await?;
 /// let mut temperatures = node.subscribe("sensors/+/temp", 100)?;
 /// node.publish(primer::Message::new("21.5").topic("sensors/kitchen/temp")).await?;
-/// let reading = temperatures.next().await.expect("the node runs");
+/// let reading = temperatures.next().await.expect("node is running");
 /// assert_eq!((reading.topic(), reading.text()), ("sensors/kitchen/temp", Some("21.5")));
 /// # node.shutdown(std::time::Duration::from_secs(1)).await; Ok(()) }
 /// ```
@@ -153,10 +155,10 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Waits until publishers at all nodes of the cluster reach this subscription. Returns at once without a cluster.
+    /// Waits until the subscription has propagated to every node in the cluster. Returns immediately outside a cluster.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future ends only the wait.
+    /// This method is cancel safe. Dropping the future only stops waiting.
     pub async fn known_everywhere(&self) {
         if let Some(confirmation) = &self.confirmation {
             // Nodes never refuse a row.
@@ -164,15 +166,15 @@ impl Subscription {
         }
     }
 
-    /// Returns the next message; `None` when the node is stopping.
+    /// Waits for the next message. Returns `None` when the node is shutting down.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: no message is lost if the future is dropped.
+    /// This method is cancel safe. No message is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Envelope> {
         std::future::poll_fn(|cx| self.poll_message(cx)).await
     }
 
-    /// Returns the next message if one is waiting.
+    /// Returns the next message without waiting, or `None` if there is none.
     pub fn try_next(&mut self) -> Option<Envelope> {
         self.subscriber.waiting.lock().messages.pop_front()
     }
@@ -196,7 +198,7 @@ impl Subscription {
     }
 }
 
-/// Leaves out the other subscriptions of the node.
+/// Omits the node's other subscriptions.
 impl std::fmt::Debug for Subscription {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Subscription").field("subscriber", &self.subscriber).finish_non_exhaustive()
@@ -223,21 +225,21 @@ impl Drop for Subscription {
     }
 }
 
-/// Error of a subscription with an invalid topic filter.
+/// An error returned when subscribing with an invalid topic filter.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// let error = node.subscribe("a/#/b", 10).unwrap_err();
-/// assert!(error.to_string().starts_with("\"a/#/b\" is no topic filter"));
+/// assert!(error.to_string().starts_with("invalid topic filter \"a/#/b\""));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{filter:?} is no topic filter: {why}")]
+#[error("invalid topic filter {filter:?}: {why}")]
 #[non_exhaustive]
 pub struct FilterError {
-    /// The filter.
+    /// The invalid filter.
     pub filter: String,
-    /// Reason.
+    /// Why the filter is invalid.
     pub why: TopicError,
 }

@@ -44,7 +44,7 @@ thread_local! {
 }
 
 /// Guard of [`enter`]. Dropping it restores the system that the thread had before.
-#[must_use = "the system is left when the guard is dropped"]
+#[must_use = "dropping the guard restores the previous system"]
 pub struct Entered(Option<Rc<dyn System>>);
 
 impl std::fmt::Debug for Entered {

@@ -188,7 +188,7 @@ async fn a_full_queue_refuses_or_makes_room() {
         assert_eq!(answer.is_ok(), n < 10);
         if let Err(error) = answer {
             assert!(matches!(error, PushError::Refused { why: Refused::QueueFull, .. }));
-            assert_eq!(error.to_string(), r#"the queue "rejects" did not take the message: the queue is full"#);
+            assert_eq!(error.to_string(), r#"failed to push to queue "rejects": queue is full"#);
         }
         drops.push(n.to_string()).await.unwrap();
         buries.push(n.to_string()).await.unwrap();
@@ -242,7 +242,7 @@ async fn pause_purge_delete() {
     let last = next(&mut worker).await;
     last.ack().unwrap_err();
     assert!(worker.next().await.is_none());
-    assert_eq!(node.delete_queue("jobs").unwrap_err().to_string(), r#"there is no queue "jobs""#);
+    assert_eq!(node.delete_queue("jobs").unwrap_err().to_string(), r#"queue "jobs" not found"#);
 }
 
 #[tokio::test]
@@ -315,8 +315,8 @@ async fn topics_reach_subscribers_and_bound_queues() {
     drop(all);
     assert!(!node.publish(Message::new("5").topic("other")).await.unwrap(), "nobody is there");
     let error = node.publish(Message::new("6").topic("a/+")).await.unwrap_err().to_string();
-    assert!(error.starts_with(r#""a/+" is no topic to publish to: "#), "{error}");
-    assert!(node.queue("a//b").unwrap_err().to_string().contains("a level of the name is empty"));
+    assert!(error.starts_with(r#"invalid publish topic "a/+": "#), "{error}");
+    assert!(node.queue("a//b").unwrap_err().to_string().contains("must not start or end with '/' or contain \"//\""));
 }
 
 #[tokio::test]
@@ -334,7 +334,7 @@ async fn definitions_come_from_the_closest_pattern() {
     let names: Vec<String> = node.queues(None, 10).iter().map(|queue| queue.name().to_owned()).collect();
     assert_eq!(names, ["jobs/print", "jobs/scan", "jobs/x/urgent"], "one that nobody has defined or used is not shown");
     let error = node.create_queue("jobs/print", Definition::default()).unwrap_err();
-    assert_eq!(error.to_string(), r#"the queue "jobs/print" exists, with another definition"#);
+    assert_eq!(error.to_string(), r#"queue "jobs/print" already exists with a different definition"#);
 }
 
 #[tokio::test]

@@ -43,7 +43,7 @@ pub trait Tree: Sized {
 
 /// Error of a payload that is no JSON, or is beyond the bounds.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("not JSON that can be read: {what} at line {line}, column {column}")]
+#[error("invalid JSON: {what} at line {line}, column {column}")]
 pub struct JsonError {
     /// Line of the error, starting at 1.
     pub line: usize,
@@ -72,7 +72,7 @@ impl Room {
     /// There is no room left. The error is a description for the user.
     pub fn take(&mut self, is_first_member: bool) -> Result<(), &'static str> {
         let wanted = if is_first_member { FIRST_MEMBER_BYTES } else { VALUE_BYTES };
-        self.bytes = self.bytes.checked_sub(wanted).ok_or("more values than fit into the memory limit")?;
+        self.bytes = self.bytes.checked_sub(wanted).ok_or("parsed values exceed the memory limit")?;
         Ok(())
     }
 }
@@ -164,7 +164,7 @@ impl Reader<'_> {
     fn value<T: Tree>(&mut self, peek: Peek, depth: usize) -> Result<T, JsonError> {
         let scalar = match peek {
             Peek::Object | Peek::Array if depth == DEPTH_MAX => {
-                return Err(self.error_here(&format!("more than {DEPTH_MAX} arrays and objects in each other")));
+                return Err(self.error_here(&format!("nesting depth exceeds {DEPTH_MAX}")));
             }
             Peek::Object => return self.object(depth + 1),
             Peek::Array => return self.array(depth + 1),
@@ -186,7 +186,7 @@ impl Reader<'_> {
         }
         match std::str::from_utf8(token) {
             Ok(digits) if digits.len() <= NUMBER_BYTES_MAX => Ok(T::number(digits)),
-            _ => Err(self.error_here(&format!("a number of more than {NUMBER_BYTES_MAX} characters"))),
+            _ => Err(self.error_here(&format!("number is longer than {NUMBER_BYTES_MAX} characters"))),
         }
     }
 

@@ -30,7 +30,7 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// # Errors
     /// Returns an error if the file cannot be read, or if the disk does not support this.
     fn open_to_read(&self, name: &str) -> io::Result<Box<dyn StorageBackend>> {
-        Err(io::Error::new(io::ErrorKind::Unsupported, format!("{name} cannot be opened to read alone")))
+        Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot open {name} in read-only mode")))
     }
 
     /// Renames a file. The new name is durable after the next [`sync`](Self::sync).
@@ -93,6 +93,6 @@ pub(crate) fn make_filled(disk: &dyn Disk, name: &str, len: u64) -> io::Result<(
 /// Removes a file on which no data depends.
 pub(crate) fn remove(disk: &dyn Disk, name: &str) {
     if let Err(error) = disk.remove(name).and_then(|()| disk.sync()) {
-        tracing::debug!(%error, name, "a file cannot be removed");
+        tracing::debug!(%error, file = name, "failed to remove file");
     }
 }

@@ -76,11 +76,11 @@ impl View {
 }
 
 fn sealed() -> io::Error {
-    io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "the disk was read-only when the store was opened")
+    io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "store was opened on a read-only file system")
 }
 
 fn missing(name: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, format!("there is no file {name}"))
+    io::Error::new(io::ErrorKind::NotFound, format!("file {name} not found"))
 }
 
 impl Disk for View {

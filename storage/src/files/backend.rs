@@ -61,7 +61,7 @@ impl StorageBackend for Counting {
         self.check()?;
         let bound = self.size.bound.load(Relaxed);
         if len > bound {
-            let says = format!("a segment of {len} bytes would be larger than the {bound} it may have");
+            let says = format!("segment size of {len} bytes exceeds the limit of {bound} bytes");
             return Err(io::Error::new(io::ErrorKind::StorageFull, says));
         }
         self.inner.set_len(len)?;

@@ -26,24 +26,33 @@ pub struct Folder {
     is_read_only: bool,
 }
 
-/// Reason why a folder cannot be used.
+/// The reason a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FolderError {
-    /// The folder or its lock file cannot be created or opened.
-    #[error("cannot use the data directory {}", path.display())]
+    /// The directory or its lock file could not be created or opened.
+    #[error("failed to access data directory {}", path.display())]
     Unusable {
-        /// Path of the folder.
+        /// The path of the directory.
         path: PathBuf,
-        /// Error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another process uses the folder.
-    #[error("the data directory {} is in use by another process: stop it, or choose another directory", path.display())]
+    /// The directory is in use by another process.
+    #[error("data directory {} is in use by another process", path.display())]
     InUse {
-        /// Path of the folder.
+        /// The path of the directory.
         path: PathBuf,
     },
+}
+
+impl primer_diagnostic::Hint for FolderError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Unusable { .. } => None,
+            Self::InUse { .. } => Some("stop the other process, or use a different data directory".to_owned()),
+        }
+    }
 }
 
 impl Folder {
@@ -74,11 +83,10 @@ impl Folder {
                 let folder = Self::take_to_read(path)?;
                 let unusable = |source| FolderError::Unusable { path: path.to_owned(), source };
                 let view = View::to_serve(Arc::new(folder)).map_err(unusable)?;
-                let directory = path.display();
                 tracing::error!(
-                    %directory,
-                    "the data directory is read-only: what is in it is delivered, and nothing new is stored. Replace \
-                     the disk, or make it writable, and start again"
+                    path = %path.display(),
+                    hint = "replace the disk or make it writable, then restart",
+                    "data directory is read-only; delivering stored messages but not storing new ones"
                 );
                 Ok(Arc::new(view))
             }
@@ -166,7 +174,7 @@ fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
         #[cfg(unix)]
         Some(code) if code == rustix::io::Errno::LOOP.raw_os_error() => {
             let path = path.display();
-            io::Error::other(format!("{path} is a link, and files of the store are none: put the file itself there"))
+            io::Error::other(format!("{path} must be a regular file, not a symbolic link"))
         }
         _ => error,
     })

@@ -72,7 +72,7 @@ pub(crate) fn replay(disk: &dyn Disk, salt: u64, covered: u64) -> io::Result<Rep
     let len = file.len()?;
     let found = salvage(file, salt)?;
     if found.unreadable_pages > 0 && found.unreadable_pages >= len.div_ceil(PAGE_BYTES) {
-        return Err(io::Error::other("none of its pages can be read"));
+        return Err(io::Error::other("all journal pages are unreadable"));
     }
     let mut older: RowMap = found.rows(0).collect();
     let has_label = older.remove(&0).is_some();
@@ -173,7 +173,7 @@ impl Journal {
         });
         match labelled {
             Ok(file) => self.file = Some(file),
-            Err(error) => tracing::debug!(%error, "there is no journal: each commit goes to a segment"),
+            Err(error) => tracing::debug!(%error, "failed to create journal; committing directly to segments"),
         }
     }
 
@@ -209,7 +209,7 @@ impl Journal {
             return Ok(());
         }
         if std::mem::replace(&mut self.is_doubtful, true) {
-            return Err(io::Error::other("its newest rows cannot be synced"));
+            return Err(io::Error::other("failed to sync the latest journal rows"));
         }
         let next = self.next.take();
         Stats::add(&self.stats.syncs, 1);
@@ -271,7 +271,7 @@ fn is_labelled(file: &dyn StorageBackend, seal: Seal) -> bool {
 impl Drop for Journal {
     fn drop(&mut self) {
         if let Some(Err(error)) = self.file.as_ref().map(|file| file.close()) {
-            tracing::debug!(%error, "the journal was not closed");
+            tracing::debug!(%error, "failed to close journal");
         }
     }
 }

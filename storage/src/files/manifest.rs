@@ -95,7 +95,7 @@ impl Manifest {
                 self.is_there = true;
                 return Ok(());
             }
-            Err(error) => tracing::debug!(%error, "the list of the segments cannot be written"),
+            Err(error) => tracing::debug!(%error, "failed to write segment manifest"),
         }
         self.is_there = false;
         match disk.remove(NAME) {

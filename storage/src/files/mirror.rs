@@ -141,7 +141,7 @@ impl Mirror {
         match written {
             Ok(file) => self.written = Some(file),
             Err(error) => {
-                tracing::debug!(%error, "the second copy of the state cannot be written");
+                tracing::debug!(%error, "failed to write backup copy of store state");
                 disk::remove(&*opener.disk, UNFINISHED);
                 self.renew(now);
             }

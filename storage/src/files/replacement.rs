@@ -29,7 +29,11 @@ pub(crate) fn finish(directory: &Path) -> io::Result<()> {
     let moving = directory.join(MOVING);
     remove_all(&directory.join(BUILDING))?;
     if is_folder(&next) && !is_store(&next)? {
-        tracing::warn!(place = %next.display(), "a folder of somebody's own is left alone; a restore needs its name");
+        tracing::warn!(
+            path = %next.display(),
+            hint = "rename the directory before restoring a backup",
+            "ignoring unrecognized directory at the restore staging path"
+        );
     } else if is_folder(&next) {
         each_file(directory, |_, path| fs::remove_file(path))?;
         sync_directory(directory)?;

@@ -51,7 +51,7 @@ impl Reserve {
         self.lacks_room = true;
         self.try_at = Some(now + RETRY_PAUSE);
         if std::mem::take(&mut self.is_there) {
-            tracing::warn!("the disk is full: the reserve is given up, for what makes room");
+            tracing::warn!("disk is full; releasing reserved space for cleanup");
             remove(disk);
         }
     }
@@ -77,7 +77,7 @@ impl Reserve {
                 self.pause = RETRY_PAUSE;
             }
             Err(error) => {
-                tracing::debug!(%error, "there is no room for the reserve");
+                tracing::debug!(%error, "failed to reserve disk space");
                 self.lacks_room = matches!(of_io(&error), SegmentError::DiskFull);
                 self.try_at = Some(now + self.pause);
                 self.pause = (self.pause * 2).min(REFILL_PAUSE_MAX);

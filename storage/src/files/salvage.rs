@@ -79,7 +79,7 @@ impl Search {
             Some(HEADER_BYTES + row.body.len())
         });
         if self.unreadable.len() as u64 > len / PAGE_BYTES / UNREADABLE_SHARE {
-            return Err(io::Error::other("the disk reads too little of the file"));
+            return Err(io::Error::other("too many unreadable pages"));
         }
         Ok(self.at >= len)
     }

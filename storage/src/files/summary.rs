@@ -115,7 +115,7 @@ pub(crate) fn number_of(name: &str) -> Option<u64> {
 
 /// Reads the summary of a segment, without the pages of its index.
 pub(crate) fn read(opener: &Opener, number: u64) -> io::Result<Summary> {
-    let damaged = || io::Error::other("the summary is damaged");
+    let damaged = || io::Error::other("segment summary is corrupt");
     let prefix = read_bytes(opener, number, 0..PREFIX_BYTES)?;
     let len = prefix.first_chunk().map(|len| u64::from(u32::from_le_bytes(*len))).ok_or_else(damaged)?;
     let bytes = read_bytes(opener, number, PREFIX_BYTES..PREFIX_BYTES + len.min(SUMMARY_BYTES_MAX))?;

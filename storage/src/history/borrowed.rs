@@ -15,7 +15,7 @@ pub struct BorrowedDisk(pub Weak<dyn Disk>);
 
 impl BorrowedDisk {
     fn disk(&self) -> io::Result<Arc<dyn Disk>> {
-        self.0.upgrade().ok_or_else(|| io::Error::other("the store is closed"))
+        self.0.upgrade().ok_or_else(|| io::Error::other("store is closed"))
     }
 }
 

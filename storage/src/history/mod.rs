@@ -70,8 +70,10 @@ impl History {
         for (_, number) in names.iter().filter_map(|name| read_name(name)).filter(|(of, _)| *of == log) {
             let file = history.open_file(number).unwrap_or_else(|error| {
                 tracing::error!(
-                    "Cannot read {}, so that its records are missing: {error}. Check the disk",
-                    history.name(number)
+                    file = history.name(number),
+                    %error,
+                    hint = "check the disk",
+                    "failed to read log file; skipping its records"
                 );
                 history.damaged += 1;
                 HistoryFile::default()
@@ -126,7 +128,13 @@ impl History {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            tracing::error!("The records {} to {} in {name} are damaged. Check the disk", header.first, header.end - 1);
+            tracing::error!(
+                file = name,
+                first_offset = header.first,
+                last_offset = header.end - 1,
+                hint = "check the disk",
+                "skipping corrupt log records"
+            );
             self.damaged += 1;
             self.files.entry(number).or_default().blocks.retain(|block| *block != header);
         }
@@ -331,8 +339,9 @@ impl History {
             found.end = found.blocks.last().map_or(0, |block| block.end);
         } else {
             tracing::error!(
-                "Cannot read parts of {}, so that their records are missing. Check the disk",
-                self.name(number)
+                file = self.name(number),
+                hint = "check the disk",
+                "log file is partly unreadable; skipping the affected records"
             );
             self.damaged += 1;
         }

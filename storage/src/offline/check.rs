@@ -105,12 +105,12 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
                 last = Some(last_row(&segment));
                 salts.push(of);
                 if salt.is_some_and(|salt| salt != of) {
-                    file.problem("it belongs to another store");
+                    file.problem("file belongs to a different store");
                 }
             }
             Err(SegmentError::UnknownFormat { found }) => return Err(unknown_format(&file.name, found)),
             Err(error) => {
-                file.problem(format!("it does not open: {error}"));
+                file.problem(format!("failed to open file: {error}"));
                 if salts.is_empty() {
                     let guessed = with_file(&opener, &file.name, guess_salt).ok().flatten();
                     salts.extend(guessed.map(|(_, salt)| salt));
@@ -139,7 +139,7 @@ fn check_journal(opener: &Opener, last: Option<LastRow>, checked: &mut Checked) 
     let mut file = FileCheck { name: journal::NAME.to_owned(), rows: tail.len() as u64, ..FileCheck::default() };
     file.bytes = opener.disk.open(&file.name, false).and_then(|file| file.len()).unwrap_or(0);
     if report.damaged > 0 {
-        file.problem(format!("rows that were durable are missing at {} places", report.damaged));
+        file.problem(format!("committed rows are missing (gaps: {})", report.damaged));
     }
     let mut open = Open::default();
     for row in tail.iter().filter_map(|(sequence, bytes)| opener.seal().read(bytes, *sequence)) {
@@ -162,15 +162,15 @@ fn check_file(
     let says = segment.about.number;
     let base = segment.about.base;
     if says != number {
-        file.problem(format!("it says that it is segment {says}"));
+        file.problem(format!("file name does not match segment number {says} in the header"));
     }
     if last_base.is_some_and(|last| base < last) {
-        file.problem(format!("its records begin at {base}, before those of the segment before it"));
+        file.problem(format!("first record {base} overlaps the previous segment"));
     }
     check_snapshot(&segment, file);
     for part in [Part::Stream, Part::Kept] {
         if let Err(error) = check_rows(&segment, part, file) {
-            file.problem(format!("its {} cannot be read to the end: {error}", name(part)));
+            file.problem(format!("failed to read {} table: {error}", name(part)));
         }
     }
     Ok(segment)
@@ -187,10 +187,10 @@ fn check_salvaged(opener: &Opener, file: &mut FileCheck) -> Result<Option<LastRo
         return Err(unknown_format(&file.name, format));
     }
     if found.unreadable_pages > 0 {
-        file.problem(format!("the disk cannot read {} of its pages", found.unreadable_pages));
+        file.problem(format!("unreadable pages: {}", found.unreadable_pages));
     }
     if found.snapshot().is_none() {
-        file.problem("the snapshot of the queues at its beginning is damaged");
+        file.problem("queue snapshot is corrupt");
     }
     for (_, row) in found.rows(0) {
         file.rows += 1;
@@ -198,7 +198,7 @@ fn check_salvaged(opener: &Opener, file: &mut FileCheck) -> Result<Option<LastRo
     }
     for sequence in found.damaged_rows() {
         file.rows += 1;
-        file.problem(format!("row {sequence} is damaged"));
+        file.problem(format!("row {sequence} is corrupt"));
     }
     Ok(Some(found.last_sequence()).filter(|last| *last > 0).map(|last| (last, None)))
 }
@@ -216,11 +216,11 @@ fn check_snapshot(segment: &Segment, file: &mut FileCheck) {
         Ok(Some(bodies)) => {
             let mut state = StoreState::default();
             if !state.apply_all(&bodies.concat()) {
-                file.problem("the snapshot of the queues at its beginning makes no sense");
+                file.problem("queue snapshot is invalid");
             }
         }
-        Ok(None) => file.problem("the snapshot of the queues at its beginning is damaged"),
-        Err(error) => file.problem(format!("the snapshot of the queues at its beginning cannot be read: {error}")),
+        Ok(None) => file.problem("queue snapshot is corrupt"),
+        Err(error) => file.problem(format!("failed to read queue snapshot: {error}")),
     }
 }
 
@@ -241,21 +241,21 @@ fn check_rows(segment: &Segment, part: Part, file: &mut FileCheck) -> Result<(),
     segment.scan_all(part, ALL, |sequence, bytes| {
         file.rows += 1;
         let Some(row) = segment.seal.read(bytes, sequence) else {
-            file.problem(format!("row {sequence} of the {} is damaged", name(part)));
+            file.problem(format!("row {sequence} in the {} table is corrupt", name(part)));
             open.left = 0; // reported once
             return;
         };
         if open.left > 0 && (row.kind != Kind::Chunk || sequence != open.next) {
-            file.problem(format!("record {} lacks {} of its rows", open.head, open.left));
+            file.problem(format!("record {} is missing {} of its rows", open.head, open.left));
             open.left = 0;
         }
         if part == Part::Stream && sequence < base {
-            file.problem(format!("row {sequence} is older than the segment, which begins at {base}"));
+            file.problem(format!("row {sequence} precedes the segment's first row ({base})"));
         }
         check_row(&row, &mut open, file);
     })?;
     if open.left > 0 {
-        file.problem(format!("record {} lacks {} of its rows", open.head, open.left));
+        file.problem(format!("record {} is missing {} of its rows", open.head, open.left));
     }
     Ok(())
 }
@@ -269,7 +269,7 @@ fn check_row(row: &Row<'_>, open: &mut Open, file: &mut FileCheck) {
         Kind::Head => {
             file.messages += 1;
             let Some((count, first)) = row.body.split_first_chunk::<2>() else {
-                file.problem(format!("row {} makes no sense", row.sequence));
+                file.problem(format!("row {} is malformed", row.sequence));
                 return;
             };
             open.left = u16::from_le_bytes(*count);
@@ -300,6 +300,6 @@ fn check_row(row: &Row<'_>, open: &mut Open, file: &mut FileCheck) {
         Kind::Snapshot | Kind::About | Kind::Block => false,
     };
     if !makes_sense {
-        file.problem(format!("row {} has a sound checksum and makes no sense", row.sequence));
+        file.problem(format!("row {} has a valid checksum but is malformed", row.sequence));
     }
 }

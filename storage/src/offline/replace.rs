@@ -84,7 +84,7 @@ impl Building {
 impl Drop for Building {
     fn drop(&mut self) {
         if let Err(error) = remove_all(&self.place) {
-            tracing::warn!(%error, place = %self.place.display(), "an unfinished store stays behind");
+            tracing::warn!(path = %self.place.display(), %error, "failed to remove incomplete store");
         }
     }
 }

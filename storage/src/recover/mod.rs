@@ -47,40 +47,50 @@ use crate::{
     stats::Stats,
 };
 
-/// Reason why a store does not open.
+/// The reason a store could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The folder cannot be read.
-    #[error("cannot read the data directory: {0}")]
+    /// The data directory could not be read.
+    #[error("failed to read data directory: {0}")]
     Disk(io::Error),
-    /// An existing file cannot be opened or read at all. This is not damage, and the file stays as it is.
-    #[error("cannot read {file} in the data directory")]
+    /// An existing file could not be opened or read. This is not treated as corruption, and the file is left untouched.
+    #[error("failed to read store file {file}")]
     Unreadable {
         /// Name of the file.
         file: String,
-        /// Error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A file has an unknown format.
-    #[error(
-        "{file} has format {found}, and this version of Primer reads only format {reads}: start the version that \
-         wrote it, or choose another data directory"
-    )]
+    /// A file uses an unsupported format version.
+    #[error("{file} has unsupported storage format {found} (expected {reads})")]
     UnknownFormat {
         /// Name of the file.
         file: String,
-        /// Format of the file.
+        /// The format version of the file.
         found: u8,
-        /// Format that this version reads.
+        /// The format version that this release supports.
         reads: u8,
     },
-    /// The folder cannot be written to.
-    #[error("cannot write to the data directory: {0}; free space or make it writable, or choose another one")]
+    /// The data directory is not writable.
+    #[error("failed to write to data directory: {0}")]
     Unwritable(String),
-    /// The store's threads cannot be started.
-    #[error("cannot start a thread: {0}")]
+    /// The store's threads could not be spawned.
+    #[error("failed to spawn storage thread: {0}")]
     Thread(io::Error),
+}
+
+impl primer_diagnostic::Hint for OpenError {
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::UnknownFormat { .. } => {
+                "run the version of Primer that wrote the file, or use another data directory"
+            }
+            Self::Unwritable(_) => "free up disk space, make the directory writable, or use another data directory",
+            Self::Disk(_) | Self::Unreadable { .. } | Self::Thread(_) => return None,
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// A file that was set aside.
@@ -182,7 +192,7 @@ pub(crate) fn recover(
         names.iter().filter(|_| takes_runs).filter_map(|name| summary::number_of(name)).collect();
     let Gathered { mut recovered, is_fresh, known_damaged } = gather(disk, options, stats, &summarized)?;
     if let Err(error) = remove_summaries(&**disk, &recovered.summaries) {
-        tracing::debug!(%error, "summaries that were not used cannot be removed");
+        tracing::debug!(%error, "failed to remove unused segment summaries");
     }
     recovered.show(visit)?;
     if !is_fresh && recovered.report.damaged > known_damaged {
@@ -333,7 +343,11 @@ pub(crate) fn read_journal(
     let is_spoilt = was_in_use && exists && !has_label;
     let places = damaged + u64::from(is_spoilt);
     if places > 0 {
-        tracing::error!(places, "the journal is damaged: acknowledged messages may be lost. Replace the disk");
+        tracing::error!(
+            count = places,
+            hint = "replace the disk",
+            "journal is corrupt; acknowledged messages may have been lost"
+        );
         report.damaged += places;
     }
     Ok(tail)
@@ -342,9 +356,9 @@ pub(crate) fn read_journal(
 /// Removes the segments whose making was interrupted.
 fn remove_unfinished(disk: &dyn Disk, names: &[String]) {
     for name in names.iter().filter(|name| segment::is_unfinished(name)) {
-        tracing::info!(file = name, "removing a segment whose making was interrupted; nothing was in it");
+        tracing::info!(file = name, "removing empty, partially created segment");
         if let Err(error) = disk.remove(name) {
-            tracing::warn!(file = name, %error, "it cannot be removed");
+            tracing::warn!(file = name, %error, "failed to remove partially created segment");
         }
     }
 }
@@ -461,7 +475,12 @@ impl Recovered {
             drop(found); // closes the file
             let renamed = disk.rename(&name, &file).and_then(|()| disk.sync());
             renamed.map_err(|error| OpenError::Unwritable(error.to_string()))?;
-            tracing::error!(file, why, rows, "a file did not open; it is set aside, and what is sound was taken out");
+            tracing::error!(
+                file,
+                error = why,
+                rows,
+                "failed to open store file; salvaged intact rows and moved the file aside"
+            );
             self.report.set_aside.push(SetAside { file, why, rows });
         }
         Ok(())
@@ -472,7 +491,7 @@ impl Recovered {
         let numbers: Vec<u64> = self.segments.keys().copied().collect();
         let Opener { disk, salt, .. } = &self.opener;
         if let Err(error) = self.manifest.write(&**disk, *salt, &numbers, self.next_sequence) {
-            tracing::warn!(%error, "the list of the segments cannot be written");
+            tracing::warn!(%error, "failed to write segment manifest");
         }
     }
 

@@ -40,7 +40,11 @@ pub(crate) fn rebuild(
                 .take(seal.read(bytes, sequence).or_else(|| twin.as_ref().and_then(|(key, row)| seal.read(row, *key))));
         });
         if let Err(error) = scanned {
-            tracing::error!(%error, number = segment.about.number, "a segment cannot be read to its end");
+            tracing::error!(
+                segment = segment.about.number,
+                %error,
+                "failed to read segment; skipping the remaining rows"
+            );
             report.damaged += 1;
         }
     }

@@ -74,7 +74,9 @@ pub(crate) fn open_all(
         for _ in 0..OPEN_RETRIES {
             match &result {
                 Err(SegmentError::DiskFull) => reserve::remove(&*opener.disk), // redb may need space for a repair
-                Err(SegmentError::Io(error)) => tracing::warn!(file = name, error, "opening the file once more"),
+                Err(SegmentError::Io(error)) => {
+                    tracing::warn!(file = name, error, "failed to open store file; retrying");
+                }
                 _ => break,
             }
             result = open();
@@ -83,7 +85,10 @@ pub(crate) fn open_all(
             Ok(segment) if segment.about.number == *number => {
                 opened.insert(*number, Arc::new(segment));
             }
-            Ok(segment) => bad.push((name, format!("it is segment {} under another name", segment.about.number))),
+            Ok(segment) => bad.push((
+                name,
+                format!("file name does not match segment number {} in the header", segment.about.number),
+            )),
             Err(SegmentError::UnknownFormat { found }) => return Err(unknown_format(&name, found)),
             // A full disk is not damage. The content of the file must not count as lost.
             Err(error @ SegmentError::DiskFull) => return Err(OpenError::Unwritable(error.to_string())),
@@ -99,7 +104,7 @@ pub(crate) fn open_all(
     opened.retain(|number, segment: &mut Arc<Segment>| {
         let is_ours = segment.about.salt == salt;
         if !is_ours {
-            bad.push((segment::name_of(*number), "it belongs to another store".to_owned()));
+            bad.push((segment::name_of(*number), "file belongs to a different store".to_owned()));
         }
         is_ours
     });
@@ -128,7 +133,7 @@ fn take_out(opener: &Opener, name: String, why: String) -> Result<Refused, OpenE
     if let Some(format) = found.unknown_format {
         return Err(unknown_format(&name, format));
     }
-    tracing::warn!(file = name, why, "a file is not used as it is");
+    tracing::warn!(file = name, error = why, "store file is unusable; salvaging intact rows");
     Ok(Refused { name, why, found })
 }
 

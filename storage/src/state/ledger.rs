@@ -272,6 +272,11 @@ impl Ledger {
         positions
     }
 
+    /// Returns the total length of the records that a queue holds.
+    pub(crate) fn bytes_of(&self, queue: QueueId) -> u64 {
+        self.extents_from(queue, 0).map(|extent| extent.bytes).sum()
+    }
+
     /// Returns the total length of the records that each queue holds.
     pub(crate) fn bytes_by_queue(&self) -> BTreeMap<QueueId, u64> {
         let mut totals = BTreeMap::new();

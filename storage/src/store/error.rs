@@ -2,24 +2,24 @@
 
 use crate::files::segment::SegmentError;
 
-/// Reason why changes did not become durable. A restart can undo them.
+/// The reason changes could not be made durable. They may be lost on restart.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DiskError {
     /// The file system has no free space.
-    #[error("the disk is full")]
+    #[error("disk is full")]
     Full,
-    /// The files have reached the disk limit, and no message may be evicted.
-    #[error("the disk limit is used up")]
+    /// The disk limit has been reached and no messages can be evicted.
+    #[error("disk limit reached")]
     LimitReached,
-    /// The changes do not fit into one file. A higher disk limit allows longer files.
-    #[error("the changes are too large for one commit")]
+    /// The changes do not fit in a single file. Raising the disk limit allows larger files.
+    #[error("changes exceed the maximum commit size")]
     TooLarge,
-    /// A read, a write or a sync has failed, or a file is damaged. The text has the error of the operating system.
-    #[error("the disk has failed: {0}")]
+    /// A read, write or sync failed, or a file is corrupt. Contains the operating system's error message.
+    #[error("disk failure: {0}")]
     Failed(String),
-    /// The store was closed before it got the changes.
-    #[error("the store is closed")]
+    /// The store was closed before it received the changes.
+    #[error("store is closed")]
     Closed,
 }
 

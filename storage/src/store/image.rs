@@ -36,7 +36,7 @@ use crate::{
     state::StoreState,
 };
 
-const STOPPED: &str = "the store is closed";
+const STOPPED: &str = "store is closed";
 
 type Hold = ImageHold<Segment>;
 
@@ -135,7 +135,7 @@ impl ImageHandle {
 
 impl Drop for ImageHandle {
     fn drop(&mut self) {
-        self.hold.abandon("the backup was given up");
+        self.hold.abandon("backup was canceled");
         self.resume();
     }
 }
@@ -206,7 +206,7 @@ impl Hold {
 impl Files for RunningFiles<'_> {
     /// Keeps neither a transaction nor the segment, because the writer reopens segments.
     fn fill(&self, cursor: &mut Cursor) -> Result<(), OpenError> {
-        let mut why = "it does not open".to_owned();
+        let mut why = "failed to open segment".to_owned();
         for _ in 0..IMAGE_REREADS {
             let segment = self.hold.segment(self.shared, cursor.number).map_err(OpenError::Disk)?;
             match segment.map(|segment| cursor.read(&segment)) {

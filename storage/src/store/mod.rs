@@ -390,6 +390,17 @@ impl Store {
 
 /// Disk space.
 impl Store {
+    /// Marks a queue as one that holds records only until they move to other files. The growth of such a queue cannot
+    /// fill the store, so [`StoreStats::full_in`] ignores it. The mark is not persistent.
+    pub fn set_staging(&self, queue: QueueId, is_staging: bool) {
+        let mut queues = self.shared.staging_queues.lock();
+        if is_staging {
+            queues.insert(queue);
+        } else {
+            queues.remove(&queue);
+        }
+    }
+
     /// Returns the bytes of file space that messages take, and the maximum.
     #[must_use]
     pub fn taken_of_room(&self) -> (u64, u64) {

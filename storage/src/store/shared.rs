@@ -26,7 +26,7 @@ use crate::{
         queue_index::Indexes,
         segment::{Segment, SegmentError, Symptoms},
     },
-    format::change::Change,
+    format::change::{Change, QueueId},
     limits::{GATHER_BELOW, GATHER_WINDOW},
     options::{Options, Sync},
     state::ledger::Positions,
@@ -38,16 +38,16 @@ use crate::{
 #[non_exhaustive]
 pub enum Refusal {
     /// The disk budget is used up, and no message may be evicted.
-    #[error("the disk budget is used up")]
+    #[error("disk limit reached")]
     BudgetUsedUp,
     /// The disk is full.
-    #[error("the disk is full")]
+    #[error("disk is full")]
     DiskFull,
     /// The disk does not take writes.
-    #[error("the disk does not take writes")]
+    #[error("disk is not writable")]
     DiskFailed,
     /// Messages arrive faster than the disk can write them.
-    #[error("the disk is too slow for what is published")]
+    #[error("disk cannot keep up with the publish rate")]
     Overloaded,
 }
 
@@ -114,6 +114,8 @@ pub(crate) struct Shared {
     pub(crate) alarm: Mutex<Option<Waker>>,
     pub(crate) pending_bytes: AtomicU64,
     pub(crate) stats: Arc<Stats>,
+    /// Queues whose growth the disk forecast ignores.
+    pub(crate) staging_queues: Mutex<BTreeSet<QueueId>>,
     pub(super) next_queue: AtomicU32,
     pub(crate) piggyback: OnceLock<Piggyback>,
 }
@@ -162,6 +164,7 @@ impl Shared {
             alarm: Mutex::new(None),
             pending_bytes: AtomicU64::new(0),
             stats,
+            staging_queues: Mutex::default(),
             next_queue: AtomicU32::new(next_queue),
         }
     }
@@ -304,7 +307,7 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{commit::pending::Urgency, format::change::QueueId};
+    use crate::commit::pending::Urgency;
 
     /// A thread that submits a draft while the store stops ends its group at once. The groups before it were refused,
     /// and once counted as durable for a moment: their publishers got acknowledgements for lost messages.

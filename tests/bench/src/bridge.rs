@@ -61,8 +61,8 @@ impl BridgeRow {
         match self {
             Self::Live => "live, in memory",
             Self::Durable => "live, with a data directory",
-            Self::Drain => "drain of a backlog after a restart",
-            Self::Far => "50 ms away (20,000/s at most)",
+            Self::Drain => "backlog drain after restart",
+            Self::Far => "remote 50 ms away (max 20,000/s)",
             Self::Sensors => "QoS 0 sensors at 10/s",
         }
     }

@@ -109,7 +109,7 @@ impl Scaling {
         let deadline = Instant::now() + START_MAX;
         while size > 1 && !nodes.iter().all(|node| self.members_known_at(node) == size) {
             if Instant::now() > deadline || self.stop.is_asked() {
-                return Err(BenchError::Worker(io::Error::other("the nodes have not found each other")));
+                return Err(BenchError::Worker(io::Error::other("nodes failed to form a cluster")));
             }
             thread::park_timeout(LOOK_INTERVAL);
         }
@@ -186,7 +186,7 @@ impl Readings {
         let mut sum = Self { network_bytes: loopback_bytes()?, ..Self::default() };
         for node in nodes {
             let usage = Process::of_pid(node.pid()).and_then(Process::usage);
-            let Usage { cpu_ns, memory_bytes } = usage.ok_or_else(|| io::Error::other("a node has ended"))?;
+            let Usage { cpu_ns, memory_bytes } = usage.ok_or_else(|| io::Error::other("a node exited unexpectedly"))?;
             sum.memory_bytes += memory_bytes;
             sum.cpu_ns += cpu_ns;
             sum.disk_bytes += allocated_bytes(&node.folder().join("data"))?;
@@ -216,7 +216,7 @@ fn loopback_bytes() -> io::Result<u64> {
 
 impl fmt::Display for Scales {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "| nodes | sessions: memory, MB | queues: disk, MB | network, MB | CPU seconds |")?;
+        writeln!(f, "| nodes | session memory (MB) | queue disk (MB) | network (MB) | CPU seconds |")?;
         writeln!(f, "|{}", "---:|".repeat(5))?;
         let figures = |sums: &Sums| {
             let megabytes = |bytes| float(bytes) / 1e6;
@@ -233,7 +233,7 @@ impl fmt::Display for Scales {
             writeln!(f, "| {} | {} |", sums.nodes, cells.join(" | "))?;
         }
         if pair.is_some() {
-            writeln!(f, "\nSums of all nodes. In brackets, the ratio to two nodes.")?;
+            writeln!(f, "\nTotals across all nodes. Ratios in parentheses are relative to a two-node cluster.")?;
         }
         Ok(())
     }

@@ -106,7 +106,7 @@ impl Comparison {
             let mut runs: Vec<Vec<Result<Report, String>>> = self.contestants.iter().map(|_| Vec::new()).collect();
             for repeat in 1..=self.repeats {
                 for (contestant, runs) in self.contestants.iter().zip(&mut runs) {
-                    progress.say(&format!("{}: {}, {repeat} of {}", row.name, contestant.name, self.repeats));
+                    progress.say(&format!("{}: {}, run {repeat} of {}", row.name, contestant.name, self.repeats));
                     let result = contestant.start(&self.stop).and_then(|running| run(&self.load(row, running.port())));
                     if self.stop.is_asked() {
                         return Err(BenchError::Interrupted { stage: "compare" });

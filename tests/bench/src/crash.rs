@@ -103,7 +103,7 @@ impl Crash {
         for contestant in &self.contestants {
             let mut rounds = Vec::new();
             for round in 1..=self.rounds {
-                progress.say(&format!("{}: {round} of {}", contestant.name, self.rounds));
+                progress.say(&format!("{}: round {round} of {}", contestant.name, self.rounds));
                 let result = self.round(contestant, &progress);
                 if self.load.stop.is_asked() {
                     return Err(BenchError::Interrupted { stage: "crash" });
@@ -118,13 +118,13 @@ impl Crash {
     fn check(&self) -> Result<(), BenchError> {
         let wrong = |what: &str| Err(BenchError::Options(what.to_owned()));
         if self.load.scenario != Scenario::Away {
-            return wrong("a crash needs a load to a session that is away");
+            return wrong("crash test must use the `away` scenario");
         }
         if matches!(self.load.rhythm, Loop::Open { .. }) {
-            return wrong("a crash needs a closed loop: it is over when so many messages are answered");
+            return wrong("crash test must use a closed loop");
         }
         if self.answers == 0 {
-            return wrong("after 0 answers there is nothing to lose: 1 at least");
+            return wrong("`--messages` must be at least 1, got 0");
         }
         self.load.check()
     }

@@ -1,6 +1,6 @@
 //! Errors of benchmark runs.
 
-use std::{io, time::Duration};
+use std::{io, path::PathBuf, time::Duration};
 
 /// Error that ends a run without a result.
 #[derive(Debug, thiserror::Error)]
@@ -9,8 +9,11 @@ pub enum BenchError {
     /// The options contradict each other or are out of range.
     #[error("{0}")]
     Options(String),
+    /// The directory to measure is not on a block device with write counters.
+    #[error("cannot measure writes in {}: no block device found for its file system", .0.display())]
+    NoBlockDevice(PathBuf),
     /// The host name of the broker has no address.
-    #[error("cannot find the address of {host}")]
+    #[error("failed to resolve host {host:?}")]
     Host {
         /// Host name given in the options.
         host: String,
@@ -18,13 +21,13 @@ pub enum BenchError {
         source: io::Error,
     },
     /// The process does not exist, or its usage cannot be read.
-    #[error("no process {pid} whose CPU time and memory can be read")]
+    #[error("failed to read CPU and memory usage of process {pid}")]
     Process {
         /// Process identifier given in the options.
         pid: u32,
     },
     /// Clients failed, and the run needs all clients.
-    #[error("{stage}: {failed} of {of} clients failed; the first: {why}")]
+    #[error("{stage}: {failed} of {of} clients failed; first error: {why}")]
     Clients {
         /// Current stage of the run.
         stage: &'static str,
@@ -37,8 +40,8 @@ pub enum BenchError {
     },
     /// The run waits for an event, but makes no progress.
     #[error(
-        "{stage}: nothing has happened for {} s, with {ready} of {of} clients ready, {sent} messages sent, \
-         {answered} answered and {received} received", after.as_secs_f64()
+        "{stage}: no progress for {} s ({ready} of {of} clients ready, {sent} messages sent, \
+         {answered} acknowledged or refused, {received} received)", after.as_secs_f64()
     )]
     Stalled {
         /// Current stage of the run.
@@ -63,10 +66,10 @@ pub enum BenchError {
         stage: &'static str,
     },
     /// The load generator itself failed.
-    #[error("the load generator failed")]
+    #[error("load generator failed")]
     Worker(#[source] io::Error),
     /// A broker did not start.
-    #[error("{broker} did not start: {command}")]
+    #[error("failed to start broker {broker:?} with `{command}`")]
     Start {
         /// Name of the broker.
         broker: String,
@@ -76,7 +79,9 @@ pub enum BenchError {
         source: io::Error,
     },
     /// A broker started, but accepts no connections.
-    #[error("{broker} accepts no connections on port {port} after {} s: {command}", after.as_secs())]
+    #[error(
+        "broker {broker:?} is not listening on port {port} after {} s (started with `{command}`)", after.as_secs()
+    )]
     Silent {
         /// Name of the broker.
         broker: String,
@@ -88,7 +93,7 @@ pub enum BenchError {
         after: Duration,
     },
     /// A broker runs, but the bridge does not connect.
-    #[error("the bridge of {broker} has not connected to port {{remote}} after {} s", after.as_secs())]
+    #[error("bridge of broker {broker:?} did not connect to port {{remote}} within {} s", after.as_secs())]
     NoBridge {
         /// Name of the broker.
         broker: String,
@@ -98,6 +103,15 @@ pub enum BenchError {
 }
 
 impl BenchError {
+    /// Returns what the user can do about the error, if there is any advice.
+    #[must_use]
+    pub const fn hint(&self) -> Option<&'static str> {
+        match self {
+            Self::NoBlockDevice(_) => Some("choose a directory on ext4, f2fs or xfs, outside a container"),
+            _ => None,
+        }
+    }
+
     /// Returns the message with all causes.
     pub(crate) fn with_causes(&self) -> String {
         let mut text = self.to_string();

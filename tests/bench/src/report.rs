@@ -199,7 +199,7 @@ impl fmt::Display for Latency {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let loads = match (self.window, self.rate) {
-            (_, Some(rate)) => format!("{} msg/s due", whole(rate)),
+            (_, Some(rate)) => format!("{} msg/s target", whole(rate)),
             (Some(window), None) => format!("window {window}"),
             (None, None) => String::new(),
         };
@@ -227,24 +227,24 @@ impl fmt::Display for Report {
         if let Some(broker) = &self.broker {
             let [cpu, each] = [broker.cpu_seconds, broker.cpu_seconds_per_million].map(short);
             let memory = grouped(broker.memory_bytes >> 10);
-            write!(f, "broker        pid {}, CPU {cpu} s ({each} s a million), memory {memory} KiB", broker.pid)?;
+            write!(f, "broker        pid {}, CPU {cpu} s ({each} s per million), memory {memory} KiB", broker.pid)?;
             match broker.memory_bytes_per_connection {
-                Some(bytes) => writeln!(f, ", {} B a connection", whole(bytes))?,
+                Some(bytes) => writeln!(f, ", {} B per connection", whole(bytes))?,
                 None => writeln!(f)?,
             }
         }
         let Self { lost, doubled, reordered, refused, unacknowledged, .. } = self;
         writeln!(
             f,
-            "faults        {lost} lost, {doubled} doubled, {reordered} reordered, {refused} refused, \
+            "faults        {lost} lost, {doubled} duplicated, {reordered} reordered, {refused} refused, \
              {unacknowledged} unacknowledged"
         )?;
         if self.unsent > 0 {
             let unsent = grouped(self.unsent);
-            writeln!(f, "unsent        {unsent} messages were due and never sent; the latencies do not show them")?;
+            writeln!(f, "unsent        {unsent} messages were scheduled but never sent (not included in latencies)")?;
         }
         if self.foreign > 0 {
-            writeln!(f, "foreign       {} messages that are not of this run", grouped(self.foreign))?;
+            writeln!(f, "foreign       {} messages from outside this run", grouped(self.foreign))?;
         }
         for (error, clients) in &self.errors {
             writeln!(f, "error         {error} ({clients} clients)")?;
@@ -289,7 +289,7 @@ mod tests {
                 "sent          10,000 in 2.00 s, 5,000/s",
                 "received      9,999 in 2.00 s, 5,000/s",
                 "latency       p50 2.00  p90 4.00  p99 4.00  p99.9 4.00  max 4.00 ms",
-                "faults        1 lost, 0 doubled, 0 reordered, 0 refused, 0 unacknowledged",
+                "faults        1 lost, 0 duplicated, 0 reordered, 0 refused, 0 unacknowledged",
             ]
         );
         assert!(!report.is_clean());
@@ -301,7 +301,7 @@ mod tests {
         assert!(Report::empty(&load).is_clean());
         let unsent = Report::new(&load, &Outcome { unsent: 1000, ..Outcome::empty() }, None);
         assert!(!unsent.is_clean());
-        assert!(unsent.to_string().contains("1,000 messages were due and never sent"), "{unsent}");
+        assert!(unsent.to_string().contains("1,000 messages were scheduled but never sent"), "{unsent}");
         assert!(
             unsent.to_string().starts_with("pub: 100 publishers, 0 subscribers, QoS 0, 64 B, protocol level 4, 1,2")
         );
@@ -311,7 +311,7 @@ mod tests {
         assert!(!failed.is_clean());
         assert!(failed.to_string().contains("error         the broker closed the connection (3 clients)"), "{failed}");
         let foreign = Report::new(&load, &Outcome { foreign: 7, ..Outcome::empty() }, None);
-        assert!(foreign.is_clean() && foreign.to_string().contains("7 messages that are not of this run"));
+        assert!(foreign.is_clean() && foreign.to_string().contains("7 messages from outside this run"));
     }
 
     #[test]

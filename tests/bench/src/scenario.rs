@@ -275,7 +275,7 @@ pub fn run(load: &Load) -> Result<Report, BenchError> {
     }
     match fault {
         Some(error) => Err(error),
-        None => report.ok_or_else(|| BenchError::Options("the load has no part that is measured".to_owned())),
+        None => report.ok_or_else(|| BenchError::Options("scenario has no measured stage".to_owned())),
     }
 }
 

@@ -81,34 +81,28 @@ const FIVE: WearRow = WearRow {
     retain: false,
     subscriber: Subscriber::None,
 };
-const AWAY: WearRow = WearRow { name: "away", title: "a session that is away", subscriber: Subscriber::Away, ..FIVE };
-const ONLINE: WearRow =
-    WearRow { name: "online", title: "a session that is online", subscriber: Subscriber::Online, ..FIVE };
-const LOG: WearRow = WearRow { name: "log", title: "a log", topic: "$log/wear", ..FIVE };
-const RETAINED: WearRow = WearRow { name: "retained", title: "the retained store", retain: true, ..FIVE };
-const RULE: WearRow = WearRow { name: "rule", title: "a rule without output", topic: "sensors/+/temp", ..FIVE };
+const AWAY: WearRow = WearRow { name: "away", title: "offline session", subscriber: Subscriber::Away, ..FIVE };
+const ONLINE: WearRow = WearRow { name: "online", title: "online session", subscriber: Subscriber::Online, ..FIVE };
+const LOG: WearRow = WearRow { name: "log", title: "log", topic: "$log/wear", ..FIVE };
+const RETAINED: WearRow = WearRow { name: "retained", title: "retained store", retain: true, ..FIVE };
+const RULE: WearRow = WearRow { name: "rule", title: "rule without output", topic: "sensors/+/temp", ..FIVE };
 
 impl WearRow {
     /// All rows.
     pub const ALL: [Self; 13] = [
         AWAY,
-        Self { name: "queue", title: "a queue", topic: "$queue/wear", ..FIVE },
+        Self { name: "queue", title: "queue", topic: "$queue/wear", ..FIVE },
         LOG,
         RETAINED,
-        Self { name: "retained-q0", title: "the retained store, at QoS 0", qos: QoS::AtMostOnce, ..RETAINED },
-        Self { name: "log-q0", title: "a log, at QoS 0", qos: QoS::AtMostOnce, ..LOG },
+        Self { name: "retained-q0", title: "retained store, QoS 0", qos: QoS::AtMostOnce, ..RETAINED },
+        Self { name: "log-q0", title: "log, QoS 0", qos: QoS::AtMostOnce, ..LOG },
         ONLINE,
         RULE,
-        Self { name: "rule-q0", title: "a rule without output, at QoS 0", qos: QoS::AtMostOnce, ..RULE },
-        Self { name: "fifty", title: "fifty sensors into a log", publishers: Publishers::Sensors(50), ..LOG },
-        Self { name: "idle", title: "no messages, a session is online", publishers: Publishers::Sensors(0), ..ONLINE },
-        Self {
-            name: "single",
-            title: "one in flight, to a session that is away",
-            publishers: Publishers::Single,
-            ..AWAY
-        },
-        Self { name: "single-log", title: "one in flight, into a log", publishers: Publishers::Single, ..LOG },
+        Self { name: "rule-q0", title: "rule without output, QoS 0", qos: QoS::AtMostOnce, ..RULE },
+        Self { name: "fifty", title: "log, 50 sensors", publishers: Publishers::Sensors(50), ..LOG },
+        Self { name: "idle", title: "online session, no messages", publishers: Publishers::Sensors(0), ..ONLINE },
+        Self { name: "single", title: "offline session, 1 in flight", publishers: Publishers::Single, ..AWAY },
+        Self { name: "single-log", title: "log, 1 in flight", publishers: Publishers::Single, ..LOG },
     ];
 
     /// Returns true if the row needs queues, logs or rules. Other brokers have none.
@@ -193,14 +187,9 @@ impl Wearing {
             if self.stop.is_asked() { Err(BenchError::Interrupted { stage: "wear" }) } else { Ok(()) }
         };
         let floors = [
-            WearRow { name: "floor", title: "a file, with a sync for each message", ..FIVE },
-            WearRow { name: "floor-q0", title: "a file, with a sync every 5 s", qos: QoS::AtMostOnce, ..FIVE },
-            WearRow {
-                name: "floor-single",
-                title: "one in flight, into a file",
-                publishers: Publishers::Single,
-                ..FIVE
-            },
+            WearRow { name: "floor", title: "plain file, synced after each message", ..FIVE },
+            WearRow { name: "floor-q0", title: "plain file, synced every 5 s", qos: QoS::AtMostOnce, ..FIVE },
+            WearRow { name: "floor-single", title: "plain file, 1 in flight", publishers: Publishers::Single, ..FIVE },
         ];
         let has_kind = |floor: &WearRow| {
             let is_single = |row: &WearRow| row.publishers == Publishers::Single;

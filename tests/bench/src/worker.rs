@@ -220,7 +220,7 @@ impl Worker {
                     slot.is_connecting = true;
                     self.connecting += 1;
                 }
-                Err(error) => self.fail_io(at, "connecting", &error),
+                Err(error) => self.fail_io(at, "connect to", &error),
             }
         }
         Ok(())
@@ -260,7 +260,7 @@ impl Worker {
             self.shared.count_ready(slot.client.plan.wave, now_ns);
         }
         if slot.client.publishing.is_none() && slot.client.out.len() - slot.written > UNREAD_BYTES_MAX {
-            return self.fail(at, "the broker does not read what it is answered");
+            return self.fail(at, "the broker stopped reading acknowledgments");
         }
         self.produce(at, now_ns);
         self.mark(at);

@@ -100,7 +100,7 @@ def chart(title, comparisons):
 
 def panel(comparison, names_width):
     """Yields the elements of a panel. Its bars begin at zero, and have a scale of their own."""
-    hint = "" if comparison.more_is_better else " (less is better)"
+    hint = "" if comparison.more_is_better else " (lower is better)"
     yield f'<text y="15"><tspan font-weight="bold">{escape(comparison.label)}</tspan>{hint}</text>'
     largest = max(value or 0 for value in comparison.values.values()) or 1
     for line, (name, value) in enumerate(comparison.values.items(), start=1):

@@ -91,13 +91,13 @@ def throughput(bench):
     yield from bench.timed_load(f"{publishers} to a share group of 4, QoS 1", f"shared -c {publishers} -q 1", without_nats)
     yield from bench.timed_load(f"1 to {subscribers}, QoS 0", f"fan-out -c {subscribers}", brokers)
     yield from bench.load(f"{many:,} retained messages, QoS 0", f"retained -n {many}", brokers)
-    yield from bench.load(f"a session's backlog of {backlog_length:,}, QoS 1", f"backlog -n {backlog_length}", brokers)
+    yield from bench.load(f"session backlog of {backlog_length:,}, QoS 1", f"backlog -n {backlog_length}", brokers)
 
 
 def latency(bench):
     for rate in (bench.scaled(1_000), bench.scaled(10_000)):
         words = f"p2p -c {bench.scaled(100)} -q 1 --rate {rate}"
-        for run in bench.timed_load(f"{rate:,} a second", words, bench.programs.in_memory()):
+        for run in bench.timed_load(f"{rate:,} per second", words, bench.programs.in_memory()):
             # A broker that has delivered nothing in time has no latency.
             yield run if run.get("latency") else {"failure": "no message has arrived", **run}
 
@@ -163,7 +163,7 @@ def rule(bench):
 
 def bridge(bench):
     messages = bench.scaled(100_000)
-    rows = {"live": "in memory", "durable": "with a data directory", "drain": f"a backlog of {messages:,} after a restart"}
+    rows = {"live": "in memory", "durable": "with a data directory", "drain": f"backlog of {messages:,} after a restart"}
     for _ in range(bench.sizes.repeats):
         for row in bench.report(f"bridge --row {','.join(rows)} -n {messages} --backlog {messages}")["rows"]:
             for run in row["brokers"]:

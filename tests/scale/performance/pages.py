@@ -38,12 +38,12 @@ def latencies(runs):
 def footprint(idle, connected):
     clients = connected[0]["row"]
     return [
-        compare(idle, "size of the program", megabytes("program_bytes"), "MB"),
+        compare(idle, "binary size", megabytes("program_bytes"), "MB"),
         compare(idle, "idle memory, resident", megabytes("resident_bytes"), "MB"),
-        compare(idle, "idle memory, without mapped files", megabytes("anonymous_bytes"), "MB"),
+        compare(idle, "idle memory, excluding mapped files", megabytes("anonymous_bytes"), "MB"),
         compare(connected, f"memory with {clients}", lambda run: run["broker"]["memory_bytes"] / 1e6, "MB"),
-        compare(connected, "memory for each client", lambda run: run["broker"]["memory_bytes_per_connection"] / 1e3, "kB"),
-        compare(connected, "connections a second", itemgetter("connects_per_second"), more_is_better=True),
+        compare(connected, "memory per client", lambda run: run["broker"]["memory_bytes_per_connection"] / 1e3, "kB"),
+        compare(connected, "connections per second", itemgetter("connects_per_second"), more_is_better=True),
     ]
 
 
@@ -51,19 +51,19 @@ def durability(single, killed):
     # A broker that has lost everything starts with an empty store.
     with_backlog = [run for run in killed if run["lost"] < run["acknowledged"]]
     return [
-        compare(killed, "messages a second, 1,000 in flight", itemgetter("acknowledged_per_second"), more_is_better=True),
-        compare(single, "messages a second, one in flight", itemgetter("sent_per_second"), more_is_better=True),
-        compare(killed, "acknowledged, and lost at each kill", lambda run: round(run["lost"] / run["kills"])),
-        compare(with_backlog, "time to serve again", lambda run: run["seconds_to_serve"] * 1e3, "ms"),
+        compare(killed, "messages per second, 1,000 in flight", itemgetter("acknowledged_per_second"), more_is_better=True),
+        compare(single, "messages per second, one in flight", itemgetter("sent_per_second"), more_is_better=True),
+        compare(killed, "acknowledged messages lost per kill", lambda run: round(run["lost"] / run["kills"])),
+        compare(with_backlog, "recovery time", lambda run: run["seconds_to_serve"] * 1e3, "ms"),
     ]
 
 
 def backlog(runs):
     return [
-        compare(runs, "messages stored a second", itemgetter("filled_per_second"), more_is_better=True),
-        compare(runs, "peak of memory, without mapped files", megabytes("memory_bytes"), "MB"),
-        compare(runs, "bytes on disk for a byte of payload", itemgetter("disk_per_payload_byte")),
-        compare(runs, "time to serve again", lambda run: run["start_seconds"] * 1e3, "ms"),
+        compare(runs, "messages stored per second", itemgetter("filled_per_second"), more_is_better=True),
+        compare(runs, "peak memory, excluding mapped files", megabytes("memory_bytes"), "MB"),
+        compare(runs, "bytes on disk per payload byte", itemgetter("disk_per_payload_byte")),
+        compare(runs, "recovery time", lambda run: run["start_seconds"] * 1e3, "ms"),
     ]
 
 
@@ -83,20 +83,20 @@ def comparisons(runs):
     )
     bridge_rates, bridge_costs = rate_and_cost(runs["bridge"], RATE, CPU)
     rule = [
-        compare(runs["rule"], "messages a second", RATE, more_is_better=True),
-        compare(runs["rule"], "CPU seconds for a million", CPU),
+        compare(runs["rule"], "messages per second", RATE, more_is_better=True),
+        compare(runs["rule"], "CPU seconds per million messages", CPU),
     ]
     return {
-        "throughput": ("Messages a second", rates),
-        "cpu": ("CPU seconds for a million", costs),
+        "throughput": ("Messages per second", rates),
+        "cpu": ("CPU seconds per million messages", costs),
         "latency": ("Latency", latencies(runs["latency"])),
         "footprint": ("Footprint", footprint(runs["footprint"], runs["connections"])),
-        "durable": ("With a disk", durability(runs["durable"], runs["crash"])),
-        "backlog": (f"A backlog of {runs['backlog'][0]['row']}", backlog(runs["backlog"])),
-        "rule": (f"A rule, {runs['rule'][0]['row']}", rule),
-        "bridge": ("Bridge, messages a second", bridge_rates),
-        "bridge_cpu": ("Bridge, CPU seconds for a million", bridge_costs),
-        "wear": ("Written for a message", wear(runs["wear"])),
+        "durable": ("With persistence", durability(runs["durable"], runs["crash"])),
+        "backlog": (f"Backlog of {runs['backlog'][0]['row']}", backlog(runs["backlog"])),
+        "rule": (f"Rule, {runs['rule'][0]['row']}", rule),
+        "bridge": ("Bridge, messages per second", bridge_rates),
+        "bridge_cpu": ("Bridge, CPU seconds per million messages", bridge_costs),
+        "wear": ("Data written per message", wear(runs["wear"])),
     }
 
 
@@ -107,8 +107,8 @@ def losses(tables):
             if peer := one.best_peer():
                 rows.append([f"{title}: {one.label}", one.text("Primer"), f"{peer}: {one.text_with_ratio(peer)}"])
     total = sum(len(own) for _, own in tables.values())
-    summary = f"Another broker did better than Primer in {len(rows)} of the {total} rows on this page."
-    return f"{summary}\n\n{markdown(['', 'Primer', 'The best'], rows, '---')}" if rows else summary
+    summary = f"Another broker outperformed Primer in {len(rows)} of the {total} rows on this page."
+    return f"{summary}\n\n{markdown(['', 'Primer', 'Best result'], rows, '---')}" if rows else summary
 
 
 def faults(runs):
@@ -119,10 +119,10 @@ def faults(runs):
                 if found := faults_of(own):
                     rows.append([name, f"{section}: {row}", "; ".join(found)])
     culprits = {row[0] for row in rows}
-    summary = "**Primer had faults in this run.**" if "Primer" in culprits else "Primer had no fault in this run."
+    summary = "**Primer had faults in this run.**" if "Primer" in culprits else "Primer had no faults in this run."
     if not rows:
-        return "No broker had a fault in this run."
-    return f"{summary}\n\n{markdown(['Broker', 'Load', 'Sums of all repeats'], rows, '---')}"
+        return "No broker had any faults in this run."
+    return f"{summary}\n\n{markdown(['Broker', 'Workload', 'Total across runs'], rows, '---')}"
 
 
 def faults_of(runs):
@@ -136,10 +136,10 @@ def faults_of(runs):
 
 def cluster(runs):
     figures = {
-        "memory for the sessions, MB": megabytes("session_memory_bytes"),
-        "disk for the messages, MB": megabytes("queue_disk_bytes"),
-        "network for the messages, MB": megabytes("queue_network_bytes"),
-        "CPU seconds for the messages": itemgetter("queue_cpu_seconds"),
+        "memory for sessions, MB": megabytes("session_memory_bytes"),
+        "disk for messages, MB": megabytes("queue_disk_bytes"),
+        "network for messages, MB": megabytes("queue_network_bytes"),
+        "CPU seconds for messages": itemgetter("queue_cpu_seconds"),
     }
 
     def cell(figure, run):
@@ -167,9 +167,9 @@ def readme_table(runs, tables, versions):
         return dict(zip(("Primer", "mosquitto", "FlashMQ", "NATS"), texts, strict=True))
 
     in_memory = cells("throughput", "pairs, QoS 1")
-    on_disk = most_durable(cells("durable", "messages a second, 1,000 in flight"))
+    on_disk = most_durable(cells("durable", "messages per second, 1,000 in flight"))
     lost = most_durable({run["name"]: lost_of_acknowledged(run) for run in runs["crash"]})
-    ruled = cells("rule", "messages a second")
+    ruled = cells("rule", "messages per second")
     with_node_red = f"{ruled['mosquitto with Node-RED']} with Node-RED"
     rows = {
         "MQTT 5.0": facts("yes", "yes", "yes", "no"),
@@ -178,7 +178,7 @@ def readme_table(runs, tables, versions):
         "QoS 1 messages a second, with persistence": on_disk,
         "Acknowledged messages lost to `kill -9`": lost,
         "QoS 1 messages a second through a script": facts(ruled["Primer"], with_node_red, "plugins, no scripts", "no scripts"),
-        "Size of the program": cells("footprint", "size of the program"),
+        "Size of the program": cells("footprint", "binary size"),
         "Memory when idle, resident": cells("footprint", "idle memory, resident"),
         "Years in production": facts("none", "many", "several", "many"),
     }
@@ -195,7 +195,7 @@ def parts(results, runs, tables):
     """Returns the text for each marker."""
     setup = results["throughput"]["setup"]
     dates = " and ".join(sorted({result["date"] for result in results.values()}))
-    warning = "**These figures are from a smoke run, and mean nothing.** " if setup["smoke"] else ""
+    warning = "**These figures are from a smoke run and are not meaningful.** " if setup["smoke"] else ""
     measured = f"{warning}Measured on {dates}, on one machine with {setup['machine']}."
     versions = ", ".join(f"{name} {version}" for name, version in setup["versions"].items())
     fsync_ms = number(runs["durable"][0]["fsync_seconds"] * 1e3, digits=2)
@@ -203,13 +203,13 @@ def parts(results, runs, tables):
     settings = "\n".join(f"# {name}\n{text}" for name, text in setup["settings"].items())
     return {
         **{marker: table(title, own) for marker, (title, own) in tables.items()},
-        "setup": paragraph(f"{measured} Its disk takes {fsync_ms} ms for an fsync. The programs are {versions}."),
+        "setup": paragraph(f"{measured} An fsync takes {fsync_ms} ms. Versions: {versions}."),
         "losses": losses(tables),
         "faults": faults(runs),
         "cluster": cluster(runs["cluster"]),
         "floor": paragraph(
-            f"Each figure covers {floor['seconds']:.0f} s. A program that only appends each message to a file and calls "
-            f"fsync wrote {number(kib_per_message(floor))} KiB for each."
+            f"Each run lasts {floor['seconds']:.0f} s. For comparison, a program that only appends each message to a file "
+            f"and calls fsync wrote {number(kib_per_message(floor))} KiB per message."
         ),
         "settings": f"```text\n{settings}```",
         "readme": f"{readme_table(runs, tables, setup['versions'])}\n\n{paragraph(measured)}",

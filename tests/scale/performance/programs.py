@@ -58,10 +58,10 @@ mqtt { host: 127.0.0.1, port: {port}, max_ack_pending: 32767 }
 """
 SETTINGS = {
     "mosquitto": MOSQUITTO,
-    "mosquitto, each second: also": MOSQUITTO_SAVING,
-    "mosquitto, each change: also": MOSQUITTO_SAVING + MOSQUITTO_ON_CHANGES,
+    "mosquitto, each second (additional settings)": MOSQUITTO_SAVING,
+    "mosquitto, each change (additional settings)": MOSQUITTO_SAVING + MOSQUITTO_ON_CHANGES,
     "FlashMQ": FLASHMQ,
-    "FlashMQ with a disk: also": FLASHMQ_SAVING,
+    "FlashMQ with persistence (additional settings)": FLASHMQ_SAVING,
     "NATS": NATS,
 }
 

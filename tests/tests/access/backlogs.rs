@@ -28,7 +28,7 @@ fn site(place: &Place, args: &[&str], tables: &str, queue_options: &str) -> Brok
     broker.add_args(args);
     broker.restart();
     for user in ["flood", "sensor", "office"] {
-        add_user(&broker, &[user, "--rights", "app"]).text();
+        add_user(&broker, &[user, "--permissions", "app"]).text();
     }
     against(&broker, format!("queue create jobs --bind plant/# {queue_options}").trim_end()).text();
     let mut office = office(&broker);
@@ -103,7 +103,7 @@ fn disk_limit_evicts_largest_user_and_names_it() {
     let broker = site(&place, SMALL_DISK, &bridge(""), "");
     publish(&broker, "sensor", 0..100, 86, &[]);
     publish(&broker, "flood", 0..10_000, 10_000, &[]);
-    await_alarm(&broker, "the disk limit of 64M was reached; evicted the oldest messages of user flood");
+    await_alarm(&broker, "disk limit (64M) reached; evicted the oldest messages of user \"flood\"");
     assert_flood_was_trimmed(&broker, 10_000);
 }
 
@@ -118,8 +118,8 @@ fn configured_limits_trim_largest_user_and_name_it() {
     publish(&broker, "flood", 0..2_000, 86, &[]);
     broker.restart();
     publish(&broker, "flood", 2_000..4_000, 86, &[]);
-    for limit in ["jobs is full (max_bytes", "up is full (max_messages", "sessions.max_queued_messages"] {
-        await_alarm(&broker, &format!("{limit} was reached; dropped the oldest messages of user flood"));
+    for limit in ["\"jobs\" is full (max_bytes", "\"up\" is full (max_messages", "sessions.max_queued_messages"] {
+        await_alarm(&broker, &format!("{limit} reached; dropped the oldest messages from user \"flood\""));
     }
     assert_flood_was_trimmed(&broker, 4_000);
 }
@@ -145,7 +145,7 @@ fn failing_key_blocks_no_other_key_and_raises_alarm() {
     eventually("the other key is delivered, and the blocked one is reported", || {
         fail_flood(&mut worker, &mut delivered);
         let status = against(&broker, "status").stdout;
-        delivered.len() == 100 && status.contains("blocks the key \"plant/flood\" in the queue jobs")
+        delivered.len() == 100 && status.contains("blocking key \"plant/flood\" in queue \"jobs\"")
     });
 }
 
@@ -188,10 +188,16 @@ fn messages_of_missing_segment_are_counted_at_startup() {
     broker.start_again();
     let status = against(&broker, "status").stdout;
     let lost = COUNT as usize - drain(office(&broker), COUNT - 1).1.len();
-    assert!(lost > 100 && status.contains(&format!("{lost} dropped for office")), "{lost} were lost: {status}");
+    assert!(
+        lost > 100 && status.contains(&format!("{lost} messages dropped for office")),
+        "{lost} were lost: {status}"
+    );
     assert_eq!(against(&broker, "queue show jobs --json").json()["messages"], COUNT as usize - lost);
     // Each message was in the queue and in the session. The file may have had a few rows of the device registry too.
-    assert!((2 * lost..2 * lost + 5).any(|count| backup.stderr.contains(&format!(" {count} records"))), "{backup:?}");
+    assert!(
+        (2 * lost..2 * lost + 5).any(|count| backup.stderr.contains(&format!(" {count} unreadable records"))),
+        "{backup:?}"
+    );
 }
 
 #[test]
@@ -204,7 +210,7 @@ fn messages_of_missing_newest_segment_are_counted_after_clean_stop() {
     std::fs::remove_file(place.path("data/0000000002.redb")).expect("a second segment");
     broker.start_again();
     let lost = 400 - against(&broker, "queue show jobs --json").json()["messages"].as_u64().expect("a number");
-    await_alarm(&broker, &format!("messages lost: {lost} of the queue jobs, {lost} of sessions"));
+    await_alarm(&broker, &format!("messages lost: {lost} from queue \"jobs\", {lost} from sessions"));
 }
 
 /// Regression: each queue kept 256 KiB of stored messages in memory, so enough queues made the node reject everything.

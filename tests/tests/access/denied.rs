@@ -42,15 +42,15 @@ fn what_is_denied_is_told_in_the_log() {
     let broker = serve("");
     let mut client = Client::v5(broker.addr(), "curious");
     assert_eq!(client.publish("b", "denied", 1), 0x87);
-    let _line = broker.wait_for_line("Denied PUBLISH from curious (q1, r0, 'b')");
+    let _line = broker.wait_for_line(r#"client="curious"}: publish rejected topic="b" qos=1 retain=false"#);
     assert_eq!(client.subscribe("$SYS/#", 1), 0x87);
-    let _line = broker.wait_for_line("Denied SUBSCRIBE from curious ('$SYS/#')");
+    let _line = broker.wait_for_line(r##"subscription rejected client="curious" filter="$SYS/#""##);
     let begun = std::time::Instant::now();
     for _ in 0..500 {
         client.publish("b", "denied", 1);
     }
     // At most 10 lines per second. The first and the last second may be partial, and the loop may take any time.
-    let lines = broker.stderr().lines().filter(|line| line.contains("Denied PUBLISH")).count() as u64;
+    let lines = broker.stderr().lines().filter(|line| line.contains("publish rejected")).count() as u64;
     let lines_max = 10 * (begun.elapsed().as_secs() + 3);
     assert!(lines <= lines_max, "{lines} lines");
 }
@@ -66,7 +66,8 @@ fn a_denied_will_refuses_its_client_or_is_dropped() {
             let opened = Client::try_open(broker.addr(), &connect(version, "boiler").will(will));
             assert_eq!(opened.is_ok(), is_let_in, "{version:?}");
         }
-        let _line = broker.wait_for_line("Denied the will of boiler (q1, r1, 'b')");
+        let line = broker.wait_for_line(r#"client="boiler"}: not authorized to publish to will topic"#);
+        assert!(line.contains(r#"topic="b" qos=1 retain=true"#), "{line}");
     }
 }
 
@@ -75,11 +76,12 @@ fn a_denied_will_refuses_its_client_or_is_dropped() {
 #[test]
 fn a_refused_publish_is_told_with_its_topic_and_why() {
     let broker = serve("");
-    for (topic, why) in [("$share/g/x", "this topic cannot be published to"), ("b", "it may not write there")] {
+    for (topic, why) in [("$share/g/x", "publishing to this topic is not allowed"), ("b", "not authorized")] {
         let mut client = Client::v311(broker.addr(), "old");
         client.send(&publish(Version::V311, topic, b"x").qos(1, 1).build());
         client.expect_closed();
-        let _line = broker.wait_for_line(&format!("Denied PUBLISH from old (q1, r0, '{topic}'): {why}"));
+        let line = format!(r#"client="old"}}: publish rejected topic="{topic}" qos=1 retain=false error={why}"#);
+        let _line = broker.wait_for_line(&line);
     }
 }
 
@@ -92,7 +94,8 @@ fn a_denied_topic_of_a_queued_message_is_told_in_the_log() {
     let broker = Launch::new().args(&["--config", &folder.arg("primer.toml")]).start();
     let mut client = Client::v5(broker.addr(), "boiler");
     assert_eq!(client.publish_with("$queue/jobs", "x", 1, &[user_property("primer-topic", "b")]), 0x87);
-    let _line = broker.wait_for_line("Denied PUBLISH from boiler (q1, r0, 'b'): it may not write there");
+    let line = r#"client="boiler"}: publish rejected topic="b" qos=1 retain=false error=not authorized"#;
+    let _line = broker.wait_for_line(line);
 }
 
 /// Node-RED passes on the properties of a job, and with them the job's original topic.

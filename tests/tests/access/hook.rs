@@ -113,7 +113,7 @@ fn a_login_is_remembered_with_its_rights_while_the_service_is_slow_wrong_or_away
         service.set(reply);
         is_remembered(&broker);
     }
-    let _line = broker.wait_for_line("fails: no answer in 1000 ms");
+    let _line = broker.wait_for_line("request timed out after 1000ms");
     stop(&mut broker);
     drop(service);
     broker.start_again();
@@ -149,12 +149,12 @@ fn a_login_is_forgotten_after_a_denial_a_new_password_or_its_time() {
     steps(&broker, &[(yes, "old", 0), (no, "a guess", WRONG), (away, "old", 0)]);
     steps(&broker, &[(yes, "new", 0), (away, "old", WRONG), (away, "new", 0)]);
     steps(&broker, &[(no, "new", WRONG), (away, "new", UNAVAILABLE), (yes, "new", 0)]);
-    let _line = broker.wait_for_line("answers again");
+    let _line = broker.wait_for_line("authentication hook recovered");
     reload(&place, &mut broker, &config(&service, "").replace("/auth", "/other"));
     steps(&broker, &[(away, "new", UNAVAILABLE)]);
     reload(&place, &mut broker, &config(&service, ""));
     steps(&broker, &[(away, "new", 0)]);
-    reload(&place, &mut broker, &config(&service, "keep = '1s'"));
+    reload(&place, &mut broker, &config(&service, "cache_ttl = '1s'"));
     assert!(!broker.stderr().contains("in-the-query"));
     eventually("the login is too old", || code(&broker, &login("c", "pump", "new")) == UNAVAILABLE);
 }
@@ -203,10 +203,10 @@ fn config_check_names_faults_and_risks() {
         write(&place, "primer.toml", &format!("[hook]\n{config}"));
         ran::run(&["config", "check", "-c", &place.path("primer.toml")], b"")
     };
-    check("keep = '1d'").said(1, &["primer.toml:2: hook.keep: the hook needs the address"]);
-    check("url = 'http://a.example'\nresponse = 'json'").said(1, &["hook.response", "go-auth"]);
+    check("cache_ttl = '1d'").said(1, &["primer.toml:2: hook.cache_ttl: requires `hook.url`"]);
+    check("url = 'http://a.example'\nresponse = 'json'").said(1, &["hook.response", "go_auth"]);
     check("url = 'https://a.example'\nservice_cafile = 'primer.toml'").said(1, &["hook.service_cafile"]);
-    let risks = ["passwords cross the network", "access.acl_file", "mqtt.connect_timeout", "ok"];
+    let risks = ["passwords will be sent over the network", "access.acl_file", "mqtt.connect_timeout", "ok"];
     check("url = 'http://a.example'\nstyle = 'go-auth'\ntimeout = '8s'").printed(0, &risks);
 }
 
@@ -215,7 +215,7 @@ fn config_check_names_faults_and_risks() {
 fn a_dead_idle_connection_refuses_no_login() {
     let place = Place::new();
     let service = Service::start(allow("a"));
-    let broker = start(&place, &config(&service, "keep = 0"));
+    let broker = start(&place, &config(&service, "cache_ttl = 0"));
     assert_eq!(pump(&broker), 0);
     service.forget_connections();
     assert_eq!(code(&broker, &login("other", "valve", PASSWORD)), 0);

@@ -73,7 +73,7 @@ fn a_box_that_has_lost_its_data_directory_is_not_ready() {
 fn no_file_is_replaced() {
     let place = Place::new();
     write(&place, "server.key", "mine");
-    ran::run(&["init", &place.path(".")], b"").failed(1, &["server.key exists"]);
+    ran::run(&["init", &place.path(".")], b"").failed(1, &["server.key already exists"]);
     assert_eq!(place.names(), ["server.key"]);
 }
 
@@ -86,7 +86,7 @@ fn a_new_certificate_keeps_the_authority() {
     init(&["--renew", "--host", "gate.local"]).printed(0, &["gate.local"]);
     init(&["--renew", "--host", "gate.example"]).said(0, &["not valid for gate.example"]);
     assert_eq!(place.read("ca.crt"), authority);
-    init(&["--renew", "--new-authority", "--host", "gate.example"]).printed(0, &["gate.example"]);
+    init(&["--renew", "--new-ca", "--host", "gate.example"]).printed(0, &["gate.example"]);
     assert_ne!(place.read("ca.crt"), authority);
 }
 
@@ -98,19 +98,19 @@ fn a_new_user_may_do_only_what_its_rules_allow() {
     let created = add_user(&broker, &["bob"]);
     let mut bob = Client::open(broker.addr(), &login("bob", "bob", "secret"));
     assert_eq!(bob.subscribe("#", 1), NOT_AUTHORIZED);
-    created.said(0, &["may do nothing yet"]);
+    created.said(0, &["has no permissions yet"]);
     against(&broker, "acl create --user bob read plant/#").text();
     assert_eq!(["plant/#", "$queue/jobs"].map(|filter| bob.subscribe(filter, 1)), [1, NOT_AUTHORIZED]);
     assert_eq!(may_write(&mut bob, ["door/open", "plant/1"]), [false; 2]);
     against(&broker, "acl check bob plant/1").printed(0, &["read allowed", "bob read 'plant/#'", "write denied"]);
-    against(&broker, "acl create --user bob read plant/1").said(0, &["changes nothing"]);
-    against(&broker, "acl rm --user bob read plant/1").said(0, &["changes nothing"]);
-    against(&broker, "acl create --user bbo read plant/1").said(0, &["no user or device"]);
-    against(&broker, "acl require on").said(0, &["changes nothing"]);
+    against(&broker, "acl create --user bob read plant/1").said(0, &["rule has no effect"]);
+    against(&broker, "acl rm --user bob read plant/1").said(0, &["rule has no effect"]);
+    against(&broker, "acl create --user bbo read plant/1").said(0, &["user or device \"bbo\" does not exist"]);
+    against(&broker, "acl require on").said(0, &["nothing changed"]);
     against(&broker, "user rm bob").text();
-    add_user(&broker, &["bob"]).said(0, &["may do nothing yet"]);
+    add_user(&broker, &["bob"]).said(0, &["has no permissions yet"]);
 
-    against(&broker, "device create pump --group pumps").said(0, &["may do nothing yet"]);
+    against(&broker, "device create pump --group pumps").said(0, &["has no permissions yet"]);
     against(&broker, "acl create --group pumps write pumps/%u").text();
     against(&broker, "acl check pump pumps/pump").printed(0, &["write allowed", "--group pumps"]);
     against(&broker, "acl require off").text();
@@ -123,12 +123,12 @@ fn each_set_of_rights_has_its_bounds() {
     let broker = site(&place);
     for (allowed, set) in ["viewer", "sensor", "device", "app", "admin"].into_iter().enumerate() {
         let name = format!("a-{set}");
-        add_user(&broker, &[&name, "--rights", set]).text();
+        add_user(&broker, &[&name, "--permissions", set]).text();
         let mut client = Client::open(broker.addr(), &login(set, &name, "secret"));
         let topics = ["devices/a-sensor/t", "door/open", "$queue/jobs", "$CONTROL/queue/v1"];
         assert_eq!(may_write(&mut client, topics), [0, 1, 2, 3].map(|topic| topic < allowed), "{set}");
     }
-    add_user(&broker, &["+", "--rights", "sensor"]).failed(1, &["is not a valid topic level"]);
+    add_user(&broker, &["+", "--permissions", "sensor"]).failed(1, &["is not a valid topic level"]);
 }
 
 /// Regression: `init` recommended the set `sensor`, which locked out every Tasmota plug because of its will.
@@ -163,7 +163,7 @@ fn firmware_sets_admit_default_topics_only() {
     ];
     for (number, (set, topics, filters)) in devices.into_iter().enumerate() {
         let name = format!("device{number}");
-        add_user(&broker, &Vec::from_iter([&*name, "--rights"].into_iter().chain(set.split(' ')))).text();
+        add_user(&broker, &Vec::from_iter([&*name, "--permissions"].into_iter().chain(set.split(' ')))).text();
         let will = Will::new(topics.split(' ').next().expect("a topic"), b"offline");
         let mut device = Client::open(broker.addr(), &Connect { will: Some(will), ..login(&name, &name, "secret") });
         topics.split(' ').for_each(|topic| assert_eq!(may_write(&mut device, [topic]), [true], "{topic}"));
@@ -171,22 +171,22 @@ fn firmware_sets_admit_default_topics_only() {
         let foreign = ["door/open", "cmnd/other/POWER", "shellies/other/command", "$queue/jobs"];
         assert_eq!(may_write(&mut device, foreign), [false; 4], "{set}");
     }
-    add_user(&broker, &["wide", "--rights", "esphome", "--topic", "+"]).failed(1, &["invalid device topic"]);
+    add_user(&broker, &["wide", "--permissions", "esphome", "--topic", "+"]).failed(1, &["invalid device topic"]);
 }
 
 #[test]
 fn user_update_replaces_grants_and_keeps_denials() {
     let place = Place::new();
     let mut broker = site(&place);
-    add_user(&broker, &["plug", "--rights", "sensor"]).text();
+    add_user(&broker, &["plug", "--permissions", "sensor"]).text();
     against(&broker, "acl create --user plug deny tele/plug/secret").text();
     let mut plug = Client::open(broker.addr(), &login("plug", "plug", "secret"));
     let topics = ["devices/plug/t", "tele/plug/STATE", "tele/plug/secret"];
     assert_eq!(may_write(&mut plug, topics), [true, false, false]);
-    against(&broker, "user update plug --rights tasmota").said(0, &["removed these rules of plug"]);
+    against(&broker, "user update plug --permissions tasmota").said(0, &["removed ACL rules for user \"plug\""]);
     assert_eq!(may_write(&mut plug, topics), [false, true, false]);
-    against(&broker, "user update plgu --rights tasmota").failed(1, &["no user"]);
-    against(&broker, "user update plug --rights app --topic x").failed(1, &["a topic can only be specified"]);
+    against(&broker, "user update plgu --permissions tasmota").failed(1, &["user \"plgu\" not found"]);
+    against(&broker, "user update plug --permissions app --topic x").failed(1, &["a topic can only be specified"]);
     broker.restart();
     let mut plug = Client::open(broker.addr(), &login("plug", "plug", "secret"));
     assert_eq!(may_write(&mut plug, topics), [false, true, false]);

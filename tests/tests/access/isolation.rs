@@ -36,12 +36,12 @@ fn the_loopback_address_proves_nothing_beside_users_or_a_configured_socket() {
     let place = Place::new();
     let broker = start(&place, &format!("{USERS}allow_anonymous = true"));
     for who in ["-u eve -P secret", "-h 127.0.0.1"] {
-        against(&broker, &format!("queue ls {who}")).failed(1, &["operators' socket"]);
+        against(&broker, &format!("queue ls {who}")).failed(1, &["permission denied to manage"]);
     }
     against(&broker, "queue ls").text();
     drop(broker);
     let broker = start(&place, "[listeners.unix.operators]\nbind = 'sock'\noperators = true");
-    against(&broker, "queue ls -h 127.0.0.1").failed(1, &["operators' socket"]);
+    against(&broker, "queue ls -h 127.0.0.1").failed(1, &["permission denied to manage"]);
 }
 
 /// Regression: a device took the acknowledged messages of another one out of an outbox.
@@ -185,5 +185,5 @@ fn a_false_database_does_not_get_the_password() {
     // A bridge that has sent the password waits for an answer.
     let _ = stream.read_to_end(&mut heard);
     assert!(!String::from_utf8_lossy(&heard).contains("hunter2"));
-    eventually("the bridge says why", || against(&broker, "bridge show up").stdout.contains("password in clear"));
+    eventually("the bridge says why", || against(&broker, "bridge show up").stdout.contains("cleartext password"));
 }

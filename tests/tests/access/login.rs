@@ -28,7 +28,7 @@ pub(crate) fn stop(broker: &mut Broker) {
 
 pub(crate) fn reload(place: &Place, broker: &mut Broker, config: &str) {
     write(place, "primer.toml", config);
-    broker.hang_up_and_wait("Reloaded; ");
+    broker.hang_up_and_wait("reloaded configuration access=");
 }
 
 pub(crate) fn login(client_id: &str, user: &str, password: &str) -> Connect {

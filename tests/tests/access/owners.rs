@@ -43,7 +43,8 @@ fn another_user_does_not_get_a_session() {
     alice.subscribe("bills", 1);
     assert_eq!(refused(&broker, &comes(Version::V5, "meter-7", "mallory")), Some(CLIENT_IDENTIFIER_NOT_VALID));
     assert_eq!(refused(&broker, &comes(Version::V311, "meter-7", "mallory")), Some(2));
-    let _line = broker.wait_for_line("CONNECT of meter-7 as user 'mallory': its session is that of user 'alice'");
+    let line = broker.wait_for_line(r#"client="meter-7" user="mallory"}: session belongs to another user"#);
+    assert!(line.contains(r#"owner="alice""#), "{line}");
     alice.ping(); // the connection was not affected
     alice.disconnect();
     let mut mallory = Client::open(broker.addr(), &comes(Version::V5, "other", "mallory"));
@@ -68,14 +69,14 @@ fn a_session_outlives_its_user_and_goes_to_the_next() {
     device.disconnect();
     assert_eq!(refused(&broker, &comes(Version::V311, "pump-7", "own")), Some(2));
     write(&place, "own next", "");
-    broker.hang_up_and_wait("Reloaded");
+    broker.hang_up_and_wait("reloaded configuration");
     let device = Client::open(broker.addr(), &comes(Version::V311, "pump-7", "own"));
     assert!(device.session_present());
     device.disconnect();
     // With `share_sessions` any user may take over a session. Operators set it while the devices move to new users.
     assert_eq!(refused(&broker, &comes(Version::V311, "pump-7", "next")), Some(2));
     write(&place, "own next", "share_sessions = true\n");
-    broker.hang_up_and_wait("Reloaded");
+    broker.hang_up_and_wait("reloaded configuration");
     assert!(Client::open(broker.addr(), &comes(Version::V311, "pump-7", "next")).session_present());
 }
 
@@ -144,11 +145,11 @@ fn rights_that_are_taken_away_count_for_wills_and_delayed_messages() {
     reader.expect_no_publish_before_ping();
     // The same with a reload instead of a restart.
     rules(RULES);
-    broker.hang_up_and_wait("Reloaded");
+    broker.hang_up_and_wait("reloaded configuration");
     let writer = leave(&broker, "here", 600);
     rules("user writer\ntopic write nothing\nuser reader\ntopic read #\n");
-    broker.hang_up_and_wait("Reloaded");
+    broker.hang_up_and_wait("reloaded configuration");
     writer.abort();
-    let _line = broker.wait_for_line("Denied the delayed message of here ('late/b')");
+    let _line = broker.wait_for_line(r#"dropping delayed message client="here" topic="late/b""#);
     reader.expect_no_publish_before_ping();
 }

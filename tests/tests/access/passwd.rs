@@ -10,7 +10,7 @@ use primer_harness::{Launch, peers, ran, ran::Ran};
 use crate::access::place::Place;
 
 /// Notice that is printed after each change.
-const RELOAD: &str = "if the broker is running, apply this change with `primer reload`\n";
+const RELOAD: &str = "hint: if the broker is running, apply this change with `primer reload`\n";
 
 /// Runs `primer user` on a file, with a password on standard input.
 #[track_caller]
@@ -23,7 +23,7 @@ fn users_are_created_changed_and_removed_and_all_else_stays() {
     let place = Place::new();
     let file = place.path("users");
     let created = user("create alice", &file, "secret\nsecond line\n");
-    assert_eq!(created.text(), format!("the user alice is created\n{RELOAD}"));
+    assert_eq!(created.text(), format!("created user \"alice\"\n{RELOAD}"));
     let mode = fs::metadata(&file).expect("the file").permissions().mode() & 0o777;
     assert_eq!(mode, 0o600, "{mode:o}");
     assert!(place.read("users").starts_with("alice:$argon2id$v=19$m=19456,t=2,p=1$"));
@@ -80,21 +80,21 @@ fn what_cannot_be_done_is_said_and_changes_nothing() {
         ("create a", &file, "x", "users: line 2"),
         ("hash", &file, "", "users: line 2"),
         ("rm alice", &file, "", "users: line 2"),
-        ("create a:b", &missing, "x", "`a:b` is no user name"),
-        ("create a", &missing, "\n", "the password is empty"),
+        ("create a:b", &missing, "x", "invalid username \"a:b\""),
+        ("create a", &missing, "\n", "password must not be empty"),
         ("create a", &missing, "", "no password on standard input"),
-        ("create a --iterations 5", &missing, "x", "--iterations is for"),
+        ("create a --iterations 5", &missing, "x", "`--iterations` requires"),
         ("create a", &place.path("no/folder"), "x", "No such file"),
     ] {
         user(words, file, password).failed(1, &[said]);
     }
     fs::write(&file, "alice:x\n").expect("a file");
     user("create alice", &file, "y").failed(1, &["already", "primer user passwd"]);
-    user("rm carol", &file, "").failed(1, &["no user `carol`", "users"]);
-    user("passwd carol", &file, "y").failed(1, &["no user `carol`"]);
+    user("rm carol", &file, "").failed(1, &["user \"carol\" not found", "users"]);
+    user("passwd carol", &file, "y").failed(1, &["user \"carol\" not found"]);
     assert_eq!(place.read("users"), "alice:x\n");
     fs::write(&file, b"alice:x\nb\xff:x\n").expect("a file");
-    user("rm alice", &file, "").failed(1, &["users: line 2: it is not UTF-8"]);
+    user("rm alice", &file, "").failed(1, &["users: line 2: invalid UTF-8"]);
     assert_eq!(place.names(), ["users"]);
 }
 

@@ -36,7 +36,7 @@ fn who_would_not_be_let_in_any_more_is_disconnected() {
     let mut old = Client::v311_with(broker.addr(), "old", |connect| connect.user("removed").password(b"3"));
 
     write(&place, "users = ['listed:4']\n", &[line("changed", "other"), line("kept", "1")]);
-    broker.hang_up_and_wait("Reloaded; 2 users");
+    broker.hang_up_and_wait("reloaded configuration access=\"2 users");
     for gone in [&mut removed_one, &mut unlisted_one, &mut changed_one] {
         assert_eq!(gone.expect_closed(), Some(0x87));
     }
@@ -44,7 +44,7 @@ fn who_would_not_be_let_in_any_more_is_disconnected() {
     for stays in [&mut kept_one, &mut listed_one] {
         stays.ping();
     }
-    let _line = broker.wait_for_line("is not let in any more, and is disconnected");
+    let _line = broker.wait_for_line("client is no longer authorized to connect; disconnecting");
     connect(&broker, "changed", "other").ping();
 }
 
@@ -56,7 +56,7 @@ fn guests_are_disconnected_when_guests_are_not_let_in_any_more() {
     let mut guest = Client::v5(broker.addr(), "guest");
     let mut alice = connect(&broker, "alice", "1");
     write(&place, "allow_anonymous = false\n", &[line("alice", "1")]);
-    broker.hang_up_and_wait("Reloaded; 1 users");
+    broker.hang_up_and_wait("reloaded configuration access=\"1 user");
     assert_eq!(guest.expect_closed(), Some(0x87));
     alice.ping();
 }
@@ -75,9 +75,9 @@ fn the_rules_of_a_listener_change_by_a_reload_and_never_go_away_by_one() {
     let mut may_write = |topic| client.publish(topic, "", 1) != NOT_AUTHORIZED;
     assert!(may_write("a") && !may_write("b"));
     write(&place, "own.acl", "topic b\n");
-    broker.hang_up_and_wait("Reloaded");
+    broker.hang_up_and_wait("reloaded configuration");
     assert!(!may_write("a") && may_write("b"));
     write(&place, "primer.toml", &config(""));
-    broker.hang_up_and_wait("that needs a restart");
+    broker.hang_up_and_wait("requires a restart");
     assert!(!may_write("a"));
 }

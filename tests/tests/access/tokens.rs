@@ -152,7 +152,7 @@ fn why_names_the_rule_of_the_token() {
     let token = signer.token(&json!({"sub": "pump", "exp": now_s() + 7200, "acl": acl}));
     let mut pump = Client::open(broker.addr(), &login("c", "", &token));
     pump.subscribe("#", 1);
-    let words = ["as user pump, admitted by the token for another", "a rule from the token: deny all a/b"];
+    let words = ["as user \"pump\", authenticated by the token for another", "rule from the token: deny all a/b"];
     ran::against(&broker, "why c a/b").printed(1, &words);
 }
 
@@ -244,7 +244,8 @@ fn the_rights_of_a_token_bind_the_replica_at_another_node() {
     let [mut first, second] = [0, 1].map(|at| {
         Broker::with_args(&["-c", &config, "--join", &join, "--cluster-bind", &binds[at], "--node", &format!("n{at}")])
     });
-    let _lines = (first.wait_for_line("Connected to node n1 "), second.wait_for_line("Connected to node n0 "));
+    let _lines =
+        (first.wait_for_line("connected to peer node=\"n1\""), second.wait_for_line("connected to peer node=\"n0\""));
     let comes = |topic: &str| {
         login("c", "", &signer.token(&json!({"sub": "pump", "acl": {"sub": [topic]}}))).clean(false).session_expiry(600)
     };
@@ -272,9 +273,9 @@ fn a_reload_disconnects_the_clients_of_tokens_only_if_their_key_is_gone() {
     let mut broker = start(&place, &with_secret(""));
     let mut pump = Client::open(broker.addr(), &login("c", "", &signer.token(&json!({"sub": "pump"}))));
     write(&place, "primer.toml", "");
-    broker.hang_up_and_wait("would admit all clients");
+    broker.hang_up_and_wait("would allow anonymous access");
     write(&place, "primer.toml", "[jwt]\npublic_key = 'primer.toml'");
-    broker.hang_up_and_wait("Reloaded in part");
+    broker.hang_up_and_wait("reloaded configuration with errors");
     assert_eq!(code(&broker, &login("other", "", &signer.token(&json!({"sub": "pump"})))), 0);
     reload(&place, &mut broker, &with_secret(""));
     pump.ping();
@@ -318,7 +319,8 @@ fn keys_at_a_url_follow_a_rotation_and_outlast_the_service() {
     drop(service);
     broker.start_again();
     assert_eq!([&old_token, &new_token].map(|token| code_of(&broker, token)), [0, UNAVAILABLE]);
-    let line = broker.wait_for_line("connection refused; 1 known keys stay in use");
+    let line = broker.wait_for_line(r#"error="connection refused" count=1"#);
+    assert!(line.contains("failed to fetch JWT signing keys; using cached keys"), "{line}");
     assert!(!line.contains("in-the-query"), "{line}");
 }
 
@@ -331,10 +333,11 @@ fn config_check_names_faults_without_showing_secrets() {
         write(&place, "primer.toml", &format!("[jwt]\n{config}"));
         ran::run(&["config", command, "-c", &place.path("primer.toml")], b"")
     };
-    run("check", "public_key = 'private.pem'").said(1, &["jwt.public_key", "the file has a private key"]);
-    run("check", "verify_claims = ['aud=mqtt']").said(1, &["primer.toml:2: jwt.verify_claims: tokens need a key"]);
+    run("check", "public_key = 'private.pem'").said(1, &["jwt.public_key", "got a private key"]);
+    run("check", "verify_claims = ['aud=mqtt']")
+        .said(1, &["primer.toml:2: jwt.verify_claims: requires one of `jwt.secret`"]);
     run("check", "secret = 'x'\nverify_claims = ['aud']").said(1, &["primer.toml:3", "CLAIM=VALUE"]);
-    run("check", "jwks_url = 'id.example'").said(1, &["jwt.jwks_url", "begins with http:// or https://"]);
-    run("check", "secret = 'hunter2'").printed(0, &["can guess a short secret", "ok"]);
+    run("check", "jwks_url = 'id.example'").said(1, &["jwt.jwks_url", "must start with http:// or https://"]);
+    run("check", "secret = 'hunter2'").printed(0, &["secret is shorter than 32 bytes", "ok"]);
     assert!(!run("show", "secret = 'hunter2'").text().contains("hunter2"));
 }

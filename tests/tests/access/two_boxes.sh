@@ -56,8 +56,8 @@ done
 if [ "$kind" != directory ]; then
     serve 1
     says refused mosquitto_pub -h 10.9.0.1 -t hello -m stranger
-    says "operators' socket\|no broker at" on 1 "$as_nobody primer backup --with-secrets -"
-    says 'has to be stopped' on 1 "$operator primer init $install"
+    says "permission denied to manage\|failed to connect to" on 1 "$as_nobody primer backup --with-secrets -"
+    says 'stop the broker before' on 1 "$operator primer init $install"
     kill "$(pgrep -x primer)"
     wait $!
     rm log.1
@@ -75,7 +75,7 @@ eventually says connected on 1 "$operator primer cluster status"
 # The line for a device works unchanged while the second box has the shared address.
 on 2 "ip address add $shared/24 dev eth0"
 on 1 "$(printed mosquitto_pub said.1)"
-admin=$(printed 'as admin' said.1 | sed 's/.* //')
+admin=$(printed 'user admin, password' said.1 | sed 's/.* //; s/)$//')
 device=$(printed mosquitto_pub said.1 | sed 's/.* -P \([^ ]*\) .*/\1/')
 
 on 1 "$operator primer bridge create up mqtt://10.9.0.9:1883 --out 'plant/#'"
@@ -94,7 +94,7 @@ for box in 1 2; do
     says BAD_USERNAME sign_in boiler stolen
     says 'not authori' mosquitto_pub $tls -t hello -m stranger
     says 'not authori' on $box "$as_nobody primer key create mine"
-    says "operators' socket" on $box "$as_nobody primer backup --with-secrets - -u boiler -P stolen"
+    says "permission denied to manage" on $box "$as_nobody primer backup --with-secrets - -u boiler -P stolen"
     mosquitto_pub $sensor -r -t devices/boiler/celsius -m "8$box"
     says "8$box" mosquitto_sub $sensor -t '#' -C 1 -W 20
     for topic in door/open '$delayed/1/door/open' '$queue/jobs' '$queue/bridge/up' '$CONTROL/access/v1'; do

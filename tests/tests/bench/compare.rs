@@ -43,7 +43,7 @@ fn primer_and_mosquitto_are_known_by_name() {
     let ran = compare("--row p2p-q0", &["primer", "mosquitto"]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     assert!(
-        ran.stdout.contains("| rate a second; CPU s a million | primer | mosquitto | primer : mosquitto |"),
+        ran.stdout.contains("| rate per second; CPU s per million | primer | mosquitto | primer : mosquitto |"),
         "{ran:?}"
     );
     assert!(ran.stdout.contains("| p2p QoS 0 | ") && !ran.stdout.contains("fail"), "{ran:?}");
@@ -68,7 +68,7 @@ fn a_folder_is_there_for_the_files_of_a_broker_and_is_removed() {
 fn a_broker_that_does_not_start_is_told_before_all_runs() {
     let broken = "broken=echo 'no such option' {port} >&2; exit 7";
     compare("--row p2p-q0", &[&primer("one"), broken])
-        .failed(1, &["broken did not start", "exit status: 7", "no such option"]);
+        .failed(1, &["failed to start broker \"broken\"", "exit status: 7", "no such option"]);
     compare("--row p2p-q0", &["gone=exec no-such-program-at-all {port}"])
-        .failed(1, &["gone did not start", "not found"]);
+        .failed(1, &["failed to start broker \"gone\"", "not found"]);
 }

@@ -56,7 +56,7 @@ fn a_broker_that_does_not_come_back_has_failed() {
     let once = primer("once", "--data {dir}/data").replace("once=", "once=mkdir {dir}/data || exit 9; ");
     let ran = crash("-n 100 --rounds 1", &once);
     assert_eq!(ran.code, Some(1), "{ran:?}");
-    assert!(ran.stdout.contains("once failed: once did not start: mkdir"), "{ran:?}");
+    assert!(ran.stdout.contains("once failed: failed to start broker \"once\" with `mkdir"), "{ran:?}");
     assert!(ran.stdout.contains("exit status: 9"), "{ran:?}");
 }
 
@@ -74,7 +74,7 @@ fn primer_and_mosquitto_are_known_by_name_as_those_that_keep() {
 
 #[test]
 fn options_that_make_no_sense_are_refused_in_words() {
-    for (words, says) in [("-n 0", "1 at least"), ("-q 0", "0 is not in 1..=2"), ("-s 20", "28 at least")] {
+    for (words, says) in [("-n 0", "must be at least 1"), ("-q 0", "0 is not in 1..=2"), ("-s 20", "at least 28")] {
         let ran = crash(words, &primer("none", ""));
         assert_ne!(ran.code, Some(0), "{ran:?}");
         assert!(ran.stderr.contains(says), "{ran:?}");

@@ -66,7 +66,7 @@ fn a_pause_shows_in_the_latencies_of_all_that_was_due_meanwhile() {
 #[test]
 fn clients_that_are_not_let_in_are_an_error() {
     against(Oddity::Refuses, "p2p -c 3")
-        .failed(1, &["of 6 clients failed; the first: CONNECT was refused: not authorized"]);
+        .failed(1, &["of 6 clients failed; first error: connection refused: not authorized"]);
 }
 
 /// A broker that closes the connection together with its last data causes a single event. The benchmark used to miss
@@ -107,7 +107,7 @@ fn a_broker_that_hangs_ends_the_run_with_a_report() {
 #[test]
 fn garbage_and_messages_for_others_are_errors_of_the_client() {
     let report = against(Oddity::Babbles, "p2p -c 1").faulty();
-    assert!(report["errors"].to_string().contains("broke the protocol"), "{report}");
+    assert!(report["errors"].to_string().contains("protocol violation"), "{report}");
     let report = against(Oddity::Misroutes, "p2p -c 2").faulty();
     assert!(report["errors"].to_string().contains("did not subscribe to"), "{report}");
 }
@@ -120,11 +120,11 @@ fn a_damaged_message_is_lost_and_foreign() {
 
 #[test]
 fn a_lower_qos_than_asked_for_is_an_error() {
-    against(Oddity::Downgrades, "p2p -c 1 -q 1").failed(1, &["granted QoS 0 where QoS 1 was asked for"]);
+    against(Oddity::Downgrades, "p2p -c 1 -q 1").failed(1, &["granted QoS 0 instead of the requested QoS 1"]);
     let broker = Launch::new().args(&["--set", "mqtt.max_qos=1"]).start();
     let port = broker.port().to_string();
     let words = format!("pub -c 1 -q 2 -V 5 -d 0.3 {QUICK} -p {port}");
-    bench(&words, &[]).failed(1, &["the broker takes QoS 1 at most, and QoS 2 was to be sent"]);
+    bench(&words, &[]).failed(1, &["QoS 2 exceeds the broker's maximum QoS of 1"]);
 }
 
 /// The queue is too short for the backlog. The run must report the dropped messages as lost instead of
@@ -158,7 +158,7 @@ fn a_broker_that_takes_few_at_a_time_is_kept_to() {
         bench(&format!("{words} -V 5 -d 0.3 {QUICK}"), &["-p", &port]).clean();
     }
     let words = "pub -c 1 -V 5 -d 0.1 --json --quiet -s 2000 -p";
-    bench(words, &[&port]).failed(1, &["packets of 1000 bytes at most"]);
+    bench(words, &[&port]).failed(1, &["maximum of 1000 bytes"]);
 }
 
 /// The report counts the messages that were not sent because no broker can sustain the rate.

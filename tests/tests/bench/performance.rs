@@ -32,7 +32,7 @@ fn a_smoke_run_measures_every_section_and_writes_the_pages() {
     assert!(page.contains("from a smoke run") && !page.contains("failed: "), "{page}");
     assert!(!page.contains("Primer had faults"), "{page}");
     // No build of Primer is as small as mosquitto, so this row is always among the losses.
-    assert!(page.contains("| Footprint: size of the program |"), "{page}");
+    assert!(page.contains("| Footprint: binary size |"), "{page}");
     assert!(read("README.md").contains("| Acknowledged messages lost to `kill -9` | 0 of "));
     assert!(read("docs/images/performance-throughput.svg").contains("mosquitto"));
 }

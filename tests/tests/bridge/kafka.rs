@@ -164,7 +164,7 @@ fn the_bridge_logs_in_over_tls_with_each_mechanism() {
         edge.configure(&keys("secret"));
         edge.broker.restart();
         edge.await_status("backlog", 0);
-        against(&edge.broker, "bridge test up").printed(0, &["Kafka accepts"]);
+        against(&edge.broker, "bridge test up").printed(0, &["connected to Kafka"]);
     }
     let numbers: Vec<u32> = kafka.records("readings").iter().map(|one| number_of(one.value.as_bytes())).collect();
     assert_eq!(numbers, [0, 1, 2]);
@@ -192,6 +192,6 @@ fn messages_wait_while_their_only_topic_is_missing() {
     let kafka = Kafka::start(&[]);
     let edge = kafka.edge("out = [{ topic = \"b\", to = \"alarms.unknown\" }]");
     publish_numbers(edge.addr(), "b", 0..5, 1);
-    edge.await_problem("Kafka has no topic \"alarms.unknown\"");
+    edge.await_problem("Kafka topic \"alarms.unknown\" does not exist");
     assert_eq!((&edge.status()["backlog"], &edge.status()["lanes"][0]["dead_letters"]), (&5.into(), &0.into()));
 }

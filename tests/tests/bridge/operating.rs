@@ -52,13 +52,13 @@ fn with_input(broker: &Broker, words: &str, input: &str) -> Ran {
 fn a_bridge_is_created_changed_and_removed_by_commands() {
     let mut edge = Broker::with_args(&["--data", "data"]);
     let remote = Broker::start();
-    against(&edge, "bridge ls").printed(0, &["there are no bridges"]);
+    against(&edge, "bridge ls").printed(0, &["no bridges"]);
     let create = format!(
         "bridge create up {} --out a/#=site/a/# --in do/# --remote-client-id 17 --remote-password 4711",
         url(&remote)
     );
-    against(&edge, &create).printed(0, &["\"up\" is created"]);
-    against(&edge, &create).printed(0, &["\"up\" is created"]);
+    against(&edge, &create).printed(0, &["\"up\" created"]);
+    against(&edge, &create).printed(0, &["\"up\" created"]);
     await_state(&edge, "up", "connected");
     let mut there = subscriber(&remote, "site/#");
     let mut here = subscriber(&edge, "do/#");
@@ -67,7 +67,7 @@ fn a_bridge_is_created_changed_and_removed_by_commands() {
     there.publish("do/it", "down", 1);
     assert_next(&mut here, "do/it", "down");
     against(&edge, "bridge ls --check").printed(0, &["BACKLOG", "connected for", &url(&remote)]);
-    against(&edge, "bridge test up").printed(0, &["ok", "the port answers", "MQTT 5.0"]);
+    against(&edge, "bridge test up").printed(0, &["ok", "TCP connection established", "MQTT 5.0"]);
     let show = against(&edge, "bridge show up");
     show.printed(0, &["as \"17\"", "bridge/up", "password = \"***\"", "[[bridges.up.out]]\ntopic = \"a/#\""]);
     assert!(!show.stdout.contains("\"4711\""), "{show:?}");
@@ -80,8 +80,8 @@ fn a_bridge_is_created_changed_and_removed_by_commands() {
     assert_eq!(changed["definition"], wanted);
     edge.restart();
     assert_eq!(shown(&edge, "up")["definition"], wanted);
-    against(&edge, "bridge rm up").printed(0, &["\"up\" is gone"]);
-    against(&edge, "bridge show up").failed(1, &["there is no bridge \"up\""]);
+    against(&edge, "bridge rm up").printed(0, &["\"up\" deleted"]);
+    against(&edge, "bridge show up").failed(1, &["bridge \"up\" not found"]);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_paused_bridge_collects_and_sync_sends_the_retained_messages_again() {
     let mut there = subscriber(&remote, "a/#");
     against(&edge, &format!("bridge create up {} --out a/#", url(&remote))).text();
     await_state(&edge, "up", "connected");
-    against(&edge, "bridge pause up").printed(0, &["is paused"]);
+    against(&edge, "bridge pause up").printed(0, &["\"up\" paused"]);
     eventually("the link is closed", || shown(&edge, "up")["is_connected"] == false);
     sensor.publish_retained("a/1", "kept", 1);
     let listed = against(&edge, "bridge ls --check --json").json();
@@ -112,15 +112,15 @@ fn a_bridge_without_its_remote_shows_the_reason_and_the_time_until_it_is_full() 
     let mut sensor = Client::v5(edge.addr(), "sensor");
     eventually("a forecast", || sensor.publish("a/1", "x", 1) < 0x80 && shown(&edge, "up")["full_ms"].is_u64());
     let listed = against(&edge, "bridge ls --check");
-    listed.printed(3, &["disconnected for", "up: no broker at"]);
+    listed.printed(3, &["disconnected for", "up: failed to connect to"]);
     let row = &ran::lines(&listed.stdout)[1];
     assert_eq!(row.matches(" - ").count(), 1, "only the time until it is empty is unknown: {row}");
-    against(&edge, "bridge test up").printed(3, &["FAILED  no broker at"]);
+    against(&edge, "bridge test up").printed(3, &["FAILED  failed to connect to"]);
     assert_eq!(against(&edge, "bridge test up --json").json_with(3)["steps"][0]["is_fine"], false);
 
     let remote = Launch::new().port(port).start();
     let mut there = subscriber(&remote, "a/#");
-    against(&edge, "bridge retry up --dead-letters").printed(0, &["tries again now", "moved back: 0"]);
+    against(&edge, "bridge retry up --dead-letters").printed(0, &["is retrying", "requeued: 0"]);
     assert_next(&mut there, "a/1", "x");
 }
 
@@ -145,21 +145,21 @@ fn a_definition_comes_from_toml_or_json_and_a_wrong_one_is_refused() {
     let created = against(&edge, &format!("bridge create up --file {} --rate 7 --json", text_of(&file))).json();
     assert_eq!(created["definition"]["cafile"], text_of(&folder.join("ca.crt")));
     assert_eq!((&created["definition"]["rate"], &created["state"]), (&json!(7.0), &json!("disabled")));
-    let changed = with_input(&edge, "bridge update up -f - --json", r#"{"rate": null, "stamp": true}"#).json();
-    assert_eq!((&changed["definition"]["rate"], &changed["definition"]["stamp"]), (&Value::Null, &json!(true)));
+    let changed = with_input(&edge, "bridge update up -f - --json", r#"{"rate": null, "timestamp": true}"#).json();
+    assert_eq!((&changed["definition"]["rate"], &changed["definition"]["timestamp"]), (&Value::Null, &json!(true)));
     for (words, says) in [
-        ("update up password=secret", "write --remote-password VALUE"),
-        ("update up --hold 1h", "hold: it is 0s to 10s"),
-        ("update up --remote-password-file /etc/passwd", "ends with .password"),
+        ("update up password=secret", "`--remote-password VALUE`"),
+        ("update up --wait-for-remote 1h", "wait_for_remote: must be between 0s and 10s"),
+        ("update up --remote-password-file /etc/passwd", "must end in .password"),
         ("update up --out a/#/b", "a/#/b"),
-        ("update up", "no setting is given"),
-        ("update other --rate 5", "there is no bridge \"other\""),
-        ("create up mqtt://127.0.0.1:2", "use `primer bridge update`"),
-        ("create other localhost", "is no URL"),
+        ("update up", "no settings specified"),
+        ("update other --rate 5", "bridge \"other\" not found"),
+        ("create up mqtt://127.0.0.1:2", "`primer bridge update up`"),
+        ("create other localhost", "must be a URL"),
     ] {
         against(&edge, &format!("bridge {words}")).failed(1, &[says]);
     }
-    with_input(&edge, "bridge create other -f -", toml).failed(1, &["there is no table [bridges.other]"]);
+    with_input(&edge, "bridge create other -f -", toml).failed(1, &["table [bridges.other] not found"]);
 }
 
 #[test]
@@ -175,11 +175,11 @@ fn a_configured_bridge_follows_its_file_and_no_command() {
     let mut there = subscriber(&remote, "#");
     sensor.publish("a", "1", 1);
     assert_next(&mut there, "old", "1");
-    against(&edge, "bridge update up --rate 5").failed(1, &["is in the configuration"]);
-    against(&edge, "bridge rm up").failed(1, &["is in the configuration"]);
+    against(&edge, "bridge update up --rate 5").failed(1, &["is defined in the configuration file"]);
+    against(&edge, "bridge rm up").failed(1, &["is defined in the configuration file"]);
     config("new");
-    edge.hang_up_and_wait("Reloaded");
-    assert!(edge.stderr().contains("bridges.up: it has new values of out"));
+    edge.hang_up_and_wait("reloaded configuration");
+    assert!(edge.stderr().contains("setting=bridges.up change=changed out"));
     sensor.publish("a", "2", 1);
     assert_next(&mut there, "new", "2");
 }
@@ -191,7 +191,8 @@ fn the_check_of_a_configuration_reads_the_files_of_its_bridges() {
     let file = certificates::write(&folder, "primer.toml", text);
     let write = |name: &str, text: &str| fs::write(folder.join(name), text).expect("a new file");
     let check = || ran::run(&["config", "check", "-c", text_of(&file)], b"");
-    check().failed(1, &["primer.toml:3: bridges.up.cafile: ", "primer.toml:4: bridges.up.password_file: cannot read"]);
+    check()
+        .failed(1, &["primer.toml:3: bridges.up.cafile: ", "primer.toml:4: bridges.up.password_file: failed to read"]);
     write("token", "secret");
     write("ca.crt", "no certificate");
     check().failed(1, &["primer.toml:3: bridges.up.cafile: "]);
@@ -214,7 +215,7 @@ fn an_imported_bridge_runs_against_mosquitto() {
     );
     let conf = certificates::write(&folder, "mosquitto.conf", &conf);
     let toml = folder.join("primer.toml");
-    ran::run(&["import", text_of(&conf), "-o", text_of(&toml)], b"").said(0, &["the bridge is named head-office"]);
+    ran::run(&["import", text_of(&conf), "-o", text_of(&toml)], b"").said(0, &["bridge renamed to \"head-office\""]);
     assert!(fs::read_to_string(&toml).expect("the new file").contains("[[bridges.head-office.in]]"));
     ran::run(&["config", "check", "-c", text_of(&toml)], b"").printed(0, &["ok"]);
 

@@ -23,7 +23,7 @@ fn payload_on_disk(edge: &Edge) -> u64 {
 #[ignore = "slow"]
 fn a_healthy_link_writes_no_payload_for_qos_0_or_with_hold() {
     let far = Broker::start();
-    let edge = Edge::to(far.port(), &format!("hold = \"5s\"\n{OUT}"));
+    let edge = Edge::to(far.port(), &format!("wait_for_remote = \"5s\"\n{OUT}"));
     let mut there = reader(far.addr(), "a/#");
     edge.await_status("state", "connected");
     let before = payload_on_disk(&edge);
@@ -39,7 +39,7 @@ fn a_healthy_link_writes_no_payload_for_qos_0_or_with_hold() {
 #[test]
 fn qos_0_and_held_messages_that_the_remote_does_not_take_reach_the_disk() {
     let mut far = Launch::new().port(free_port()).start();
-    let mut edge = Edge::to(far.port(), &format!("hold = \"100ms\"\n{OUT}"));
+    let mut edge = Edge::to(far.port(), &format!("wait_for_remote = \"100ms\"\n{OUT}"));
     edge.await_status("state", "connected");
     far.pause();
     let mut sensor = Client::v5(edge.addr(), "");

@@ -87,9 +87,12 @@ fn columns_come_from_levels_and_fields_and_a_refused_row_is_a_dead_letter_alone(
     );
     let mut dead = reader(edge.addr(), "$queue/$dead/bridge/up");
     let letters = format!("{:?}", [(); 4].map(|()| dead.recv()));
-    for words in
-        ["violates check constraint", "invalid input syntax for type double precision", "is no JSON", "day and month"]
-    {
+    for words in [
+        "violates check constraint",
+        "invalid input syntax for type double precision",
+        "is not valid JSON",
+        "ambiguous date",
+    ] {
         assert!(letters.contains(words), "{letters}");
     }
 }
@@ -107,11 +110,11 @@ fn a_wrong_login_certificate_or_table_is_told_and_loses_nothing() {
     publish_numbers(edge.addr(), "a/1", 0..10, 1);
     edge.await_error("password authentication failed");
     for (address, keys, words) in [
-        (format!("{address}?sslmode=verify-full"), "", "TLS with localhost"),
-        (address.replace("localhost", "127.0.0.1"), &*trusted, "TLS with 127.0.0.1"),
+        (format!("{address}?sslmode=verify-full"), "", "TLS handshake with localhost"),
+        (address.replace("localhost", "127.0.0.1"), &*trusted, "TLS handshake with 127.0.0.1"),
         (address.clone(), "table = \"plain\"", "CREATE UNIQUE INDEX ON \"plain\""),
         (address.clone(), "table = \"drifting\"", "CREATE UNIQUE INDEX ON \"drifting\""),
-        (address.clone(), "table = \"counted\"", "of the type uuid"),
+        (address.clone(), "table = \"counted\"", "must have a uuid column"),
         (address.clone(), &*trusted, ""),
     ] {
         edge.configure(&format!("address = \"{address}\"\nout = [{{ topic = \"a/#\" }}]\n{keys}"));
@@ -123,7 +126,7 @@ fn a_wrong_login_certificate_or_table_is_told_and_loses_nothing() {
     }
     edge.await_status("backlog", 0);
     database.expect_each_once(10);
-    against(&edge.broker, "bridge test up").printed(0, &["the table takes rows"]);
+    against(&edge.broker, "bridge test up").printed(0, &["the table is writable"]);
     assert!(!format!("{}{}", edge.status(), edge.broker.stderr()).contains("p%40ss"));
     // A table that goes away is made again.
     database.query("DROP TABLE messages");
@@ -164,7 +167,7 @@ fn constraint_that_rejects_every_row_creates_no_dead_letters() {
     );
     let edge = edge(&database.address(), "");
     publish_numbers(edge.addr(), "a/1", 0..500, 1);
-    edge.await_problem("No later message has been accepted");
+    edge.await_problem("no later message has been accepted");
     database.query("ALTER TABLE messages DROP CONSTRAINT mistake");
     edge.await_status("backlog", 0);
     database.expect_each_once(500);

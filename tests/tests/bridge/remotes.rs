@@ -106,7 +106,7 @@ fn a_ring_through_the_bridge_of_mosquitto_comes_to_rest() {
         let second = format!("[bridges.office]\naddress = \"mqtt://{}\"\n{all}", office.addr());
         let edge = Edge::to(port, &format!("{all}\n{second}"));
         edge.await_status("state", "connected");
-        let _line = edge.broker.wait_for_line("Bridge office: connected");
+        let _line = edge.broker.wait_for_line("bridge{bridge=\"office\"}: connected to remote");
         let mut readers = [reader(edge.addr(), "t/#"), reader(office.addr(), "t/#")];
         publish_numbers(edge.addr(), "t/1", 0..1, 1);
         for reader in &mut readers {
@@ -270,7 +270,7 @@ fn a_test_of_the_bridge_fails_while_the_remote_does_not_take_a_filter() {
     let far = Broker::with_args(&["-c", &files.arg("primer.toml")]);
     let edge = Edge::to(far.port(), "in = [{ topic = \"do/#\" }, { topic = \"secret\" }]");
     edge.await_status("state", "connected");
-    against(&edge.broker, "bridge test up").printed(3, &["FAILED", "the subscription \"secret\""]);
+    against(&edge.broker, "bridge test up").printed(3, &["FAILED", "the subscription to \"secret\""]);
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn a_new_password_in_its_file_counts_at_the_next_attempt() {
     fs::write(files.join("van.password"), "first\n").expect("a file");
     let login = "username = \"van\"\npassword_file = \"van.password\"";
     let edge = Edge::start(files, &format!("address = \"mqtt://{}\"\n{login}\n{OUT}", far.addr()));
-    edge.await_error("refuses the connection");
+    edge.await_error("rejected the connection");
     fs::write(edge.files.join("van.password"), "second\n").expect("a file");
     edge.await_status("state", "connected");
 }

@@ -25,21 +25,21 @@ fn every_command_uses_the_current_context_and_its_login_goes_to_no_other_broker(
     run(&home, "pub room/lamp on -q 1 -r").text();
     assert_eq!(run(&home, "sub room/# -n 1 --json").json()["payload"], "on");
     run(&home, "sub room/# -W 0.3 --context hall").failed(27, &["timed out"]);
-    run(&home, &format!("pub a b -h 127.0.0.1 -p {}", van.port())).failed(5, &["not authorised"]);
-    run(&home, &format!("pub -L mqtt://127.0.0.1:{}/a -m b", van.port())).failed(5, &["not authorised"]);
+    run(&home, &format!("pub a b -h 127.0.0.1 -p {}", van.port())).failed(5, &["not authorized"]);
+    run(&home, &format!("pub -L mqtt://127.0.0.1:{}/a -m b", van.port())).failed(5, &["not authorized"]);
 
     run(&home, "context use hall").text();
     run(&home, "queue put jobs one two").printed(0, &["2 messages"]);
     assert_eq!(against(&hall, "queue show jobs --json").json()["messages"], 2);
     run(&home, "context update hall -P wrong").text();
-    run(&home, "queue ls").failed(1, &["the context \"hall\""]);
+    run(&home, "queue ls").failed(1, &["using context \"hall\""]);
 
     let shown = ["context ls", "context ls --json", "context show van"].map(|line| run(&home, line).text().to_owned());
     assert!(shown.iter().all(|text| text.contains("van") && !text.contains("SEKRET")), "{shown:?}");
     let mode = fs::metadata(home.join("primer/contexts.toml")).expect("the file").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
     run(&home, "context rm hall").text();
-    run(&home, "context use hall").failed(1, &["there is no context \"hall\""]);
+    run(&home, "context use hall").failed(1, &["context \"hall\" not found"]);
 }
 
 #[test]
@@ -58,7 +58,10 @@ fn with_json_each_kind_of_error_is_json() {
             (Some(exit_code), &json!(code), true),
             "{line}"
         );
+        assert!(error.get("hint").is_some(), "{error}");
     }
+    let guessed: Value = serde_json::from_str(&against(&broker, "queue info jobs --json").stderr).expect("JSON");
+    assert_eq!(guessed["hint"], "use `primer queue show`");
 }
 
 #[test]
@@ -76,7 +79,7 @@ fn a_publish_that_the_broker_refuses_is_a_failure() {
     let broker = Broker::start();
     against(&broker, "queue create small --max-messages 1").text();
     against(&broker, "pub $queue/small one -q 1 -V 5").text();
-    against(&broker, "pub $queue/small two -q 1 -V 5").failed(1, &["refused 1 of the messages"]);
+    against(&broker, "pub $queue/small two -q 1 -V 5").failed(1, &["rejected 1 message:"]);
 }
 
 #[test]
@@ -93,7 +96,7 @@ fn a_named_context_wins_over_variables_and_manages_the_local_broker() {
 #[test]
 fn a_second_site_leaves_the_context_of_the_first() {
     let home = ScratchDir::new("contexts");
-    for (site, context) in [("a", "\"box\" is saved"), ("b", "\"box-2\" is saved")] {
+    for (site, context) in [("a", "Saved context \"box\""), ("b", "Saved context \"box-2\"")] {
         run(&home, &format!("init {} --node box", home.arg(site))).printed(0, &[context]);
     }
 }
@@ -101,8 +104,8 @@ fn a_second_site_leaves_the_context_of_the_first() {
 #[test]
 fn words_that_would_do_something_else_than_they_say_are_refused_or_understood() {
     let broker = Broker::start();
-    against(&broker, "user create alice --password secret").failed(1, &["together with --username"]);
+    against(&broker, "user create alice --password secret").failed(1, &["requires `--username`"]);
     against(&broker, "bridge create up mqtt://127.0.0.1:1 --password secret").failed(1, &["--remote-password"]);
-    against(&broker, "backup ls").failed(1, &["no verbs"]);
-    against(&broker, "ban create 10.1.0.0/16").printed(0, &["the network"]);
+    against(&broker, "backup ls").failed(1, &["no subcommands"]);
+    against(&broker, "ban create 10.1.0.0/16").printed(0, &["banned network"]);
 }

@@ -119,6 +119,6 @@ fn lines_go_on_after_the_broker_was_away() {
     broker.restart();
     let left = end(child, b"after\n");
     assert_eq!((left.code, left.stdout()), (Some(0), ""), "{left:?}");
-    assert!(left.stderr.contains("was lost") && left.stderr.contains("Connecting again"), "{left:?}");
+    assert!(left.stderr.contains("lost connection to") && left.stderr.contains("; reconnecting"), "{left:?}");
     assert_eq!(run(&broker, "sub", &["-t", "l", "-C", "1"], b"").text(), "after\n");
 }

@@ -6,7 +6,7 @@ use primer_harness::ran;
 fn each_client_has_a_help_with_examples() {
     for (tool, words) in [
         ("pub", &["-t, --topic <TOPIC>", "--will-retain", "vmstat"][..]),
-        ("sub", &["-F, --format <FORMAT>", "--retained-only", "exit code 27"]),
+        ("sub", &["-F, --format <FORMAT>", "--retained-only", "status 27"]),
         ("rr", &["-e, --response-topic <TOPIC>", "primer rr -t"]),
     ] {
         let help = ran::run(&[tool, "--help"], b"");

@@ -112,7 +112,7 @@ fn it_subscribes_again_after_the_broker_was_away() {
     await_subscription(&broker, "again");
     let left = end(child, b"");
     assert_eq!((left.code, left.stdout()), (Some(0), "\n"), "{left:?}");
-    let place = format!("the connection to 127.0.0.1:{} was lost", broker.port());
+    let place = format!("lost connection to 127.0.0.1:{}", broker.port());
     assert!(left.stderr.contains(&place), "{left:?}");
 }
 
@@ -121,7 +121,7 @@ fn a_session_that_another_takes_over_is_left_to_it() {
     let broker = Broker::start();
     let child = subscribe(&broker, &["-V", "5", "-t", "a", "-i", "twin"]);
     let _other = Client::v5(broker.addr(), "twin");
-    end(child, b"").failed(7, &["ended the connection: session taken over"]);
+    end(child, b"").failed(7, &["disconnected by 127.0.0.1:", ": session taken over"]);
 }
 
 #[test]
@@ -129,14 +129,14 @@ fn a_session_that_another_takes_over_is_left_to_it() {
 fn a_broker_that_gives_no_sign_of_life_is_left() {
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"\x90\x03\x00\x01\x00"), (0xC0, b"")]);
     let left = end(start(&mut ours(port, "sub", &["-t", "a", "-k", "5", "-W", "12"])), b"");
-    left.failed(27, &["was lost: the broker does not answer any more. Connecting again"]);
+    left.failed(27, &["lost connection to ", ": the broker is not responding; reconnecting"]);
 }
 
 #[test]
 fn denied_subscriptions_end_it() {
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"\x90\x04\x00\x01\x80\x80")]);
     let left = end(start(&mut ours(port, "sub", &["-t", "a", "-t", "b"])), b"");
-    left.failed(1, &["refused the subscription to \"a\"", "\"b\""]);
+    left.failed(1, &["rejected the subscription to \"a\"", "\"b\""]);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn one_denied_subscription_of_several_is_said() {
     ] {
         let port = fake::broker(Vec::leak(vec![(CONNECT, connack), (SUBSCRIBE, suback)]));
         let left = end(start(&mut ours(port, "sub", &["-V", version, "-t", "a", "-t", "$SYS/#", "-E"])), b"");
-        let all = format!("primer: the broker has refused the subscription to \"$SYS/#\" {says}\n");
+        let all = format!("warning: the broker rejected the subscription to \"$SYS/#\" {says}\n");
         assert_eq!((left.code, left.stdout(), &*left.stderr), (Some(0), "", &*all), "{version}");
     }
 }

@@ -39,31 +39,31 @@ fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
     let cluster = Cluster::start_with(3, DATA);
     let [first, second, third] = &cluster.nodes[..] else { unreachable!() };
     let mut legacy = log_in(third, "legacy", "anything").expect("an open broker");
-    against(first, "user require on").failed(1, &["nobody could log in"]);
+    against(first, "user require on").failed(1, &["because no users exist"]);
 
-    with_password(first, "create", "ann", "secret").said(0, &["still admitted"]);
+    with_password(first, "create", "ann", "secret").said(0, &["anonymous clients can still connect"]);
     legacy.ping();
     assert_eq!(log_in(second, "ann", "wrong").err(), Some(Some(BAD_PASSWORD)));
     let mut ann = log_in(third, "ann", "secret").expect("the user is at all nodes when the command ends");
     with_password(second, "create", "ann", "other").failed(1, &["exists"]);
 
-    against(second, "user require on").printed(0, &["a login is required"]);
+    against(second, "user require on").printed(0, &["enabled mandatory authentication"]);
     assert_eq!(legacy.expect_closed(), Some(NOT_AUTHORIZED));
     assert_eq!(connect_anonymously(first).err(), Some(Some(NOT_AUTHORIZED)));
 
     let as_ann = |node, words: &str| against(node, &format!("{words} -u ann -P secret"));
-    against(first, "acl require on").failed(1, &["first add rules"]);
-    against(first, "acl create --user ann readwrite home/#").said(0, &["no rule applies yet"]);
+    against(first, "acl require on").failed(1, &["add a rule first"]);
+    against(first, "acl create --user ann readwrite home/#").said(0, &["ACL rules are not enforced yet"]);
     assert_eq!(ann.subscribe("shop/#", 1), 1);
-    as_ann(first, "acl require on").failed(1, &["operators' socket"]);
+    as_ann(first, "acl require on").failed(1, &["permission denied to manage"]);
     against(first, "acl create --user ann write $CONTROL/#").said(0, &[]);
-    as_ann(first, "acl require on").printed(0, &["a rule is required"]);
+    as_ann(first, "acl require on").printed(0, &["enabled ACL enforcement"]);
     assert_eq!(ann.publish("shop/door", "open", 1), NOT_AUTHORIZED);
     assert_eq!(ann.subscribe("home/#", 1), 1);
 
     as_ann(second, "acl create --everybody deny home/%u/safe").printed(0, &["added"]);
     assert_eq!(ann.publish("home/ann/safe", "open", 1), NOT_AUTHORIZED);
-    as_ann(first, "why ann home/ann/safe").printed(1, &["a rule of `primer acl`: --everybody deny 'home/%u/safe'"]);
+    as_ann(first, "why ann home/ann/safe").printed(1, &["ACL rule: --everybody deny 'home/%u/safe'"]);
     as_ann(third, "acl ls").printed(0, &["everybody", "user ann"]);
     as_ann(first, "acl rm --everybody deny home/%u/safe").printed(0, &["removed"]);
     assert_eq!(ann.publish("home/ann/safe", "open", 1), 0);
@@ -81,10 +81,10 @@ fn a_deleted_user_stays_deleted_at_a_node_that_was_away() {
     }
     against(&cluster.nodes[0], "user require on").said(0, &[]);
     cluster.nodes[1].kill9();
-    against(&cluster.nodes[0], "user rm bob").said(0, &["node1 did not confirm"]);
+    against(&cluster.nodes[0], "user rm bob").said(0, &["(waiting for node1)"]);
     cluster.nodes[0].kill9();
     cluster.nodes[1].start_again();
-    let _line = cluster.nodes[1].wait_for_line("for users with passwords");
+    let _line = cluster.nodes[1].wait_for_line("allows=\"authenticated users\"");
     let mut bob = log_in(&cluster.nodes[1], "bob", "secret").expect("the node cannot know yet");
     cluster.nodes[0].start_again();
     assert_eq!(bob.expect_closed(), Some(NOT_AUTHORIZED));
@@ -101,8 +101,8 @@ fn files_are_the_only_source_until_one_command_takes_them_into_the_cluster() {
     ran::run(&["user", "hash", "--file", &folder.arg("passwd")], b"").said(0, &[]);
     folder.write("primer.toml", format!("{WITH_ACL_FILE}password_file = 'passwd'\n"));
     let mut broker = Broker::with_args(&[DATA, &["--config", &folder.arg("primer.toml")]].concat());
-    with_password(&broker, "create", "bob", "secret").failed(1, &["nothing was changed", "primer acl import"]);
-    against(&broker, "acl create --user van read news").failed(1, &["nothing was changed"]);
+    with_password(&broker, "create", "bob", "secret").failed(1, &["cannot change users", "primer acl import"]);
+    against(&broker, "acl create --user van read news").failed(1, &["cannot change ACL rules"]);
     against(&broker, "acl check van orders").printed(0, &["line 2: topic read orders", "write denied"]);
     let mut van = log_in(&broker, "van", "secret").expect("a user");
     assert_eq!(van.subscribe("orders", 1), 1);
@@ -111,9 +111,9 @@ fn files_are_the_only_source_until_one_command_takes_them_into_the_cluster() {
     assert_eq!(office.publish("orders", "seven", 1), 0);
 
     against(&broker, "acl import").said(0, &[]);
-    against(&broker, "acl import").said(0, &["keep their passwords", "van"]);
+    against(&broker, "acl import").said(0, &["kept the passwords", "van"]);
     folder.write("acl", "pattern readwrite #\n");
-    broker.hang_up_and_wait("acl has no effect");
+    broker.hang_up_and_wait("acl is ignored");
     assert_eq!(office.publish("office/safe", "open", 1), NOT_AUTHORIZED);
     assert_eq!(office.subscribe("orders", 1), NOT_AUTHORIZED);
     folder.write("primer.toml", "");
@@ -156,10 +156,10 @@ fn rest_manages_users_and_rules_and_refuses_bad_ones() {
     let http = Http::as_role(&cluster.nodes[0], "administrator");
     http.expect(r#"POST access/users {"name":"ann","password":"hunter2"}"#, 200, &[r#""missing":[]"#]);
     let mut ann = log_in(&cluster.nodes[1], "ann", "hunter2").expect("a user");
-    http.expect(r#"POST access/users {"name":"a:b","password":"x"}"#, 400, &["no colon"]);
+    http.expect(r#"POST access/users {"name":"a:b","password":"x"}"#, 400, &["must not contain colons"]);
     http.expect(r#"POST access/users {"name":"bob"}"#, 400, &["`password`"]);
-    http.expect(r#"PUT access/users/bob {"password":"x"}"#, 404, &["no user"]);
-    http.expect(r#"POST access/rules {"who":"user","access":"read","topic":"a"}"#, 400, &["`name` is missing"]);
+    http.expect(r#"PUT access/users/bob {"password":"x"}"#, 404, &["primer user ls"]);
+    http.expect(r#"POST access/rules {"who":"user","access":"read","topic":"a"}"#, 400, &["`name` is required"]);
     http.expect(r#"POST access/rules {"who":"everybody","access":"read","topic":"a/#/b"}"#, 400, &["topic"]);
     http.expect(r#"POST access/rules {"who":"user","name":"ann","access":"read","topic":"a/+"}"#, 200, &[]);
     http.expect("DELETE access/rules?who=user&name=ann&access=read&topic=a/%2B", 200, &[]);
@@ -184,15 +184,15 @@ fn nodes_whose_files_differ_raise_one_alarm() {
         all
     };
     folder.write("acl", format!("{rules}topic deny safe\n"));
-    cluster.nodes[1].hang_up_and_wait("Reloaded");
+    cluster.nodes[1].hang_up_and_wait("reloaded configuration");
     eventually(
         "both nodes raise the alarm",
         || matches!(&alarms(&cluster)[..], [alarm] if alarm["nodes"] == json!(["node0", "node1"])),
     );
-    let text = "the ACL file differs between the nodes: one version at node0, one version at node1";
+    let text = "ACL file differs between nodes: one version on node0, one version on node1";
     assert_eq!(alarms(&cluster)[0]["text"], text);
     folder.write("acl", format!("# a comment is no difference\n{rules}topic deny safe\n"));
-    cluster.nodes[0].hang_up_and_wait("Reloaded");
+    cluster.nodes[0].hang_up_and_wait("reloaded configuration");
     eventually("the alarm ends", || alarms(&cluster).is_empty());
 }
 
@@ -213,7 +213,7 @@ fn a_broker_that_has_lost_its_store_stays_closed() {
     }
     broker.start_again();
     assert_eq!(connect_anonymously(&broker).err(), Some(Some(NOT_AUTHORIZED)));
-    let _line = broker.wait_for_line("turned on again");
+    let _line = broker.wait_for_line("re-enabling it from its marker file");
 }
 
 /// Regression: the token of a deleted user worked again for a new user of the same name.
@@ -251,7 +251,7 @@ fn a_sign_in_ends_with_the_password_in_the_file() {
         http.with(&format!("Authorization: Bearer {}", answer["token"].as_str().expect("a token")))
     });
     set("bob", "new");
-    broker.hang_up_and_wait("Reloaded");
+    broker.hang_up_and_wait("reloaded configuration");
     ann.expect("GET clients", 200, &[]);
     bob.expect("GET clients", 401, &[]);
 }

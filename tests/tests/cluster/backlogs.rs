@@ -63,7 +63,7 @@ fn an_outbox_a_queue_and_a_session_keep_more_than_the_memory_could_list() {
     subscribe_and_leave(&node, "office", "van/#");
     Client::v5(node.addr(), "driver").publish_retained("route", "north", 1);
     publish_readings(&node, 0..MESSAGES);
-    eventually("a forecast", || against(&node, "status").stdout.contains("at the rate of the last minutes"));
+    eventually("a forecast", || against(&node, "status").stdout.contains("at the current rate"));
 
     node.kill9();
     node.start_again();

@@ -93,13 +93,13 @@ fn a_backup_names_the_node_that_it_lacks_and_needs_all_of_its_parts() {
     cluster.nodes[2].kill9();
     eventually("the node is lost", || status_of(&cluster.nodes[0], 2)["state"] == "lost");
     let ran = against(&cluster.nodes[0], &format!("backup --compress {file}"));
-    assert!(ran.code == Some(2) && ran.stderr.contains("lacks node2"), "{}", ran.stderr);
+    assert!(ran.code == Some(2) && ran.stderr.contains("missing data from node2"), "{}", ran.stderr);
     let whole = Command::new("gzip").args(["-dc", &file]).output().expect("gzip runs").stdout;
     let whole = String::from_utf8(whole).expect("lines");
     fs::write(&file, &whole[..whole.rfind("{\"primer_dump\"").expect("a part")]).expect("a file");
-    assert!(String::from_utf8_lossy(&restore(&place).stderr).contains("cut off"));
+    assert!(String::from_utf8_lossy(&restore(&place).stderr).contains("is truncated"));
     fs::write(&file, whole).expect("a file");
     let restored = restore(&place);
-    assert!(restored.status.success() && String::from_utf8_lossy(&restored.stderr).contains("without node2"));
+    assert!(restored.status.success() && String::from_utf8_lossy(&restored.stderr).contains("no data from node2"));
     expect_all(&place, 20, 20);
 }

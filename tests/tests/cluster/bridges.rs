@@ -63,7 +63,7 @@ fn any_node_shows_the_state_of_a_bridge_and_the_counters_of_all_nodes() {
     let http = Http::as_role(&cluster.nodes[asked], "viewer");
     http.expect("GET bridges", 200, &[r#""state":"connected""#, r#""acknowledged":10"#]);
     http.expect(&format!("GET bridges/up?node=node{asked}"), 200, &[r#""state":"standby""#]);
-    http.expect("GET bridges?node=node9", 404, &["there is no node"]);
+    http.expect("GET bridges?node=node9", 404, &[r#"node \"node9\" not found"#]);
     http.expect("GET bridges/up/metrics", 200, &[r#""success":0"#]);
     http.await_words("/metrics", &["primer_bridge_acked_total{bridge=\"up\"} 0\n"]);
 
@@ -79,7 +79,7 @@ fn any_node_shows_the_state_of_a_bridge_and_the_counters_of_all_nodes() {
         await_messages(node, "bridge/up", 0);
     }
     cluster.nodes[first].kill9();
-    against(&cluster.nodes[asked], "bridge ls").printed(0, &[&format!("no answer from node{first}")]);
+    against(&cluster.nodes[asked], "bridge ls").printed(0, &[&format!("no response from node{first}")]);
     let listed = http.expect("GET bridges", 200, &[r#""acknowledged":5"#]);
     assert_eq!(listed.header("x-missing-nodes"), format!("node{first}"));
 }

@@ -21,8 +21,9 @@ fn the_later_client_with_an_identifier_stays() {
         next.ping();
         last = Some(next);
     }
-    let line = cluster.nodes[0].wait_for_line("Client sensor has connected from 127.0.0.1:");
-    assert!(line.contains(" to node node") && line.contains("its connection from 127.0.0.1:"), "{line}");
+    let line = cluster.nodes[0].wait_for_line(r#"client="sensor"}: client connected to another node"#);
+    let fields = ["{peer=127.0.0.1:", r#" node="node"#, r#" new_peer="127.0.0.1:"#];
+    assert!(fields.iter().all(|field| line.contains(field)), "{line}");
     let mut last = last.expect("the last client");
     last.expect_no_publish(SILENCE / 4);
     last.ping();

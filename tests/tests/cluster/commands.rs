@@ -35,14 +35,18 @@ fn fails(node: &Broker, arguments: &[&str], word: &str) {
 fn brokers_join_and_leave_while_they_run() {
     let (mut one, _) = alone("one");
     let (mut two, _) = alone("two");
-    fails(&two, &["cluster", "status"], "alone");
+    fails(&two, &["cluster", "status"], "not part of a cluster");
     let created = json(&one, &["cluster", "create"]);
     let invitation = created["join"].as_str().expect("a line").to_owned();
     assert_eq!(json(&one, &["cluster", "create"])["join"], invitation, "it repeats the line");
     // After a wrong secret or address, the broker is still alone and can try again.
     let host = invitation.rsplit_once('@').expect("SECRET@HOST").1;
-    fails(&two, &["cluster", "join", &format!("a secret with a mistake@{host}")], "another secret");
-    fails(&two, &["cluster", "join", &format!("{SECRET}@127.0.0.1:{}", free_port())], "there is no node");
+    fails(&two, &["cluster", "join", &format!("a secret with a mistake@{host}")], "cluster secret mismatch");
+    fails(
+        &two,
+        &["cluster", "join", &format!("{SECRET}@127.0.0.1:{}", free_port())],
+        "failed to connect to a cluster node",
+    );
     json(&two, &["cluster", "join", &invitation]);
     eventually("both are connected", || states(&one) == ["one here", "two connected"]);
     // Both remember the cluster.
@@ -82,7 +86,7 @@ fn the_only_node_of_a_cluster_leaves_with_its_data() {
     assert_eq!(json(&only, &["cluster", "leave"])["was_alone"], true);
     assert!(only.wait(TIMEOUT).is_some_and(|status| status.success()));
     only.start_again();
-    fails(&only, &["cluster", "status"], "alone");
+    fails(&only, &["cluster", "status"], "not part of a cluster");
     assert_eq!(json(&only, &["queue", "get", "jobs"])[0]["text"], "kept");
 }
 
@@ -118,12 +122,12 @@ fn a_wrong_secret_is_in_the_log_and_each_new_node_in_the_audit_trail() {
     };
     let first = start("first", port, seed(SECRET));
     let second = start("second", free_port(), seed("a secret with a mistake"));
-    let _line = second.wait_for_line("another secret");
-    assert_eq!(second.stderr().matches("another secret").count(), 1);
+    let _line = second.wait_for_line("cluster secret mismatch");
+    assert_eq!(second.stderr().matches("cluster secret mismatch").count(), 1);
 
     let third = start("third", free_port(), seed(SECRET));
-    let _line = third.wait_for_line("Connected to node first");
-    for (kind, what) in [("refusal", "does not know the secret"), ("sign_in", "is new to the cluster")] {
+    let _line = third.wait_for_line("connected to peer node=\"first\"");
+    for (kind, what) in [("refusal", "wrong cluster secret"), ("sign_in", "joined the cluster")] {
         let entries = json(&first, &["audit", "--kind", kind])["entries"].take();
         let [entry] = &entries.as_array().expect("a list")[..] else { panic!("not one entry: {entries}") };
         assert!(entry["what"].to_string().contains(what) && entry["from"] == "127.0.0.1", "{entry}");

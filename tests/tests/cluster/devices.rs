@@ -38,7 +38,7 @@ pub(super) fn presence(node: &Broker, id: &str) -> Value {
 #[test]
 #[ignore = "slow"]
 fn moves_and_the_loss_of_a_node_make_only_the_absent_offline() {
-    let folder = configured("grace = '4s'");
+    let folder = configured("grace_period = '4s'");
     let mut cluster = Cluster::start_with(3, &["--data", "data", "--config", &folder.arg("devices.toml")]);
     let mut watcher = watch(&cluster.nodes[2], "$device/#");
     let mut held = vec![cluster.client(0, "away"), cluster.client(0, "clean"), resume(&cluster.nodes[0], "lasting")];
@@ -83,7 +83,7 @@ fn secrets_and_removals_count_at_all_nodes_also_at_one_that_was_off() {
 #[test]
 #[ignore = "slow"]
 fn after_a_split_the_twin_has_the_changes_of_both_sides_and_presence_is_true_again() {
-    let folder = configured("grace = '1s'\ntwin = true");
+    let folder = configured("grace_period = '1s'\ntwin = true");
     let Pair { nodes, relays } = pair(&["--config", &folder.arg("devices.toml")]);
     let desire = |node: usize, state: &str| json(&nodes[node], &["device", "twin", "pump", "--desired", state]);
     let desired = |node: usize| json(&nodes[node], &["device", "twin", "pump"])["state"]["desired"].clone();

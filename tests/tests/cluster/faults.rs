@@ -59,7 +59,7 @@ fn after_a_cut_everybody_is_reached() {
     let pair = pair(&[]);
     let both: Vec<&Broker> = pair.nodes.iter().collect();
     reaches_all(&both, "start");
-    let lost = |node: &Broker| node.stderr().matches("Lost node").count();
+    let lost = |node: &Broker| node.stderr().matches("failing over its sessions").count();
     for round in 0..2 {
         let before = both.iter().map(|node| lost(node)).collect::<Vec<_>>();
         for (at, relay) in pair.relays.iter().enumerate() {
@@ -73,7 +73,7 @@ fn after_a_cut_everybody_is_reached() {
             reaches_all(&[node], &format!("{round}: cut, {}", node.port()));
         }
         pair.relays.iter().for_each(Relay::heal);
-        let connected = |node: &Broker| node.stderr().matches("Connected to node").count();
+        let connected = |node: &Broker| node.stderr().matches("connected to peer").count();
         eventually("both connect again", || both.iter().all(|node| connected(node) > round + 1));
         reaches_all(&both, &format!("{round}: healed"));
     }
@@ -110,7 +110,7 @@ fn a_large_message_passes_a_slow_link() {
     publisher.publish("after", "small", 1);
     assert_eq!(subscriber.recv().payload.len(), 800_000);
     assert_eq!(subscriber.recv().text(), "small");
-    pair.nodes.iter().for_each(|node| assert_eq!(node.stderr().matches("Lost node").count(), 0));
+    pair.nodes.iter().for_each(|node| assert_eq!(node.stderr().matches("failing over its sessions").count(), 0));
 }
 
 /// The will of a client whose node has died is published at the next start, for the subscribers at all nodes.
@@ -134,7 +134,7 @@ fn messages_for_a_dead_node_are_counted() {
     let mut subscriber = cluster.client(1, "subscriber");
     subscriber.subscribe("a", 0);
     cluster.nodes[1].kill9();
-    let _line = cluster.nodes[0].wait_for_line("Lost node node1");
+    let _line = cluster.nodes[0].wait_for_line("failing over its sessions node=\"node1\"");
     let mut publisher = cluster.client(0, "publisher");
     for _ in 0..3 {
         publisher.publish("a", "x", 0);

@@ -57,7 +57,7 @@ impl Cluster {
         let cluster = Self { nodes };
         cluster.wait_until_whole();
         for node in &cluster.nodes {
-            let _line = node.wait_for_line("has the users of its cluster");
+            let _line = node.wait_for_line("user accounts are in sync with the cluster");
         }
         cluster
     }
@@ -67,7 +67,7 @@ impl Cluster {
     pub(crate) fn wait_until_whole(&self) {
         for (at, node) in self.nodes.iter().enumerate() {
             for other in (0..self.nodes.len()).filter(|other| *other != at) {
-                let _line = node.wait_for_line(&format!("Connected to node node{other} "));
+                let _line = node.wait_for_line(&format!("connected to peer node=\"node{other}\""));
             }
         }
     }
@@ -216,9 +216,9 @@ pub(crate) fn pair(more: &[&str]) -> Pair {
     };
     let pair = Pair { nodes: [start(0), start(1)], relays };
     for (at, node) in pair.nodes.iter().enumerate() {
-        let _line = node.wait_for_line(&format!("Connected to node node{}", 1 - at));
+        let _line = node.wait_for_line(&format!("connected to peer node=\"node{}\"", 1 - at));
         // A node that is cut off before this line refuses all clients.
-        let _line = node.wait_for_line("has the users of its cluster");
+        let _line = node.wait_for_line("user accounts are in sync with the cluster");
     }
     pair
 }
@@ -345,7 +345,7 @@ impl Sites {
         let sites = Self { nodes: (0..count).map(start).collect(), relays };
         sites.heal();
         for node in &sites.nodes {
-            let _line = node.wait_for_line("has the users of its cluster");
+            let _line = node.wait_for_line("user accounts are in sync with the cluster");
         }
         sites
     }

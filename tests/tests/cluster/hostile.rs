@@ -97,7 +97,7 @@ fn routes_follow_a_change_of_the_rights() {
     let mut y = sign_in(&cluster.nodes[0], "y");
     assert_eq!(y.publish("dev/y/t", "secret", 1), 0x10, "no matching subscribers");
     site.write("acl", format!("{ACL}user x\ntopic read dev/y/t\n"));
-    cluster.nodes[1].hang_up_and_wait("Reloaded");
+    cluster.nodes[1].hang_up_and_wait("reloaded configuration");
     eventually("the route has arrived", || y.publish("dev/y/t", "shared", 1) == 0);
     assert_eq!(x.recv().text(), "shared");
 }

@@ -40,7 +40,7 @@ fn a_pulled_message_is_answered_at_any_node() {
         let pulled = puller.expect(r#"POST queues/jobs/pull {"wait_ms": 10000}"#, 200, &["token"]).json();
         let ack = format!("POST leases/{}/ack", pulled["data"][0]["token"].as_str().expect("a token"));
         answerer.expect(&ack, 204, &[]);
-        answerer.expect(&ack, 404, &["no such message"]);
+        answerer.expect(&ack, 404, &["lease not found"]);
         first.await_words("queues/jobs", &[r#""messages":0"#]);
     }
 }
@@ -82,7 +82,7 @@ fn another_node_is_reloaded_and_shows_its_own_configuration() {
     let http = Http::as_role(&cluster.nodes[0], "administrator");
     http.await_words("config?node=node1", &[r#"\"node1\""#]);
     http.expect("POST reload?node=node1", 200, &["applied"]);
-    let _line = cluster.nodes[1].wait_for_line("Reloaded");
-    assert!(!cluster.nodes[0].stderr().contains("Reloaded"));
-    http.expect("POST reload?node=node9", 404, &["no node"]);
+    let _line = cluster.nodes[1].wait_for_line("reloaded configuration");
+    assert!(!cluster.nodes[0].stderr().contains("reloaded configuration"));
+    http.expect("POST reload?node=node9", 404, &[r#"node \"node9\" not found"#]);
 }

@@ -96,15 +96,15 @@ fn each_answer_can_be_narrowed_and_names_a_node_that_has_stopped() {
     for path in PATHS.split_whitespace() {
         http.expect(&format!("GET {path}"), 200, &["x-missing-nodes: node1\r\n"]);
         assert!(!http.expect(&format!("GET {path}node=node2"), 200, &[]).head.contains("x-missing-nodes"), "{path}");
-        http.expect(&format!("GET {path}node=node1"), 503, &["does not answer"]);
-        http.expect(&format!("GET {path}node=node9"), 404, &["there is no node"]);
+        http.expect(&format!("GET {path}node=node1"), 503, &["is not responding"]);
+        http.expect(&format!("GET {path}node=node9"), 404, &[r#"node \"node9\" not found"#]);
     }
     for (node, word) in [("node2", r#""nodes":[{"name":"node2""#), ("node1", r#""missing":["node1"]"#)] {
         let lines = std::io::BufRead::lines(http.open(&format!("GET live?node={node}")));
         assert!(lines.map_while(Result::ok).take(40).any(|line| line.contains(word)), "{node}");
     }
     cluster.nodes[1].start_again();
-    http.await_words("alarms?activated=false", &["node1 does not answer", r#""nodes":["node0","node2"]"#]);
+    http.await_words("alarms?activated=false", &[r#"\"node1\" is unreachable"#, r#""nodes":["node0","node2"]"#]);
 }
 
 #[test]

@@ -115,7 +115,7 @@ fn a_clock_that_is_a_year_ahead_raises_an_alarm_and_ends_nothing_early() {
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
             .start()
     });
-    assert!(nodes[0].wait_for_line("The clock of node node1").contains("ahead"));
+    assert!(nodes[0].wait_for_line("peer clock is more than a minute").contains("ahead node=\"node1\""));
     eventually("the status shows it", || status_of(&nodes[1], 0)["clock"] == "behind");
     json(&nodes[1], &["queue", "create", "jobs", "--ttl", "10m"]);
     publish_numbers(&nodes[0], "$delayed/200000/$queue/jobs", 9..10);

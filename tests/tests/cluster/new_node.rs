@@ -53,7 +53,7 @@ fn no_stranger_gets_in_before_the_accounts_have_arrived() {
     relay.cut();
     let new = joining(relay.port).args(DATA).start();
     assert_eq!(refusal(&new), Some(SERVER_UNAVAILABLE));
-    let _line = new.wait_for_line("does not know the users");
+    let _line = new.wait_for_line("has not received the cluster's users");
     against(&new, "cluster status").printed(0, &["new"]);
 
     relay.slow_down(200);
@@ -68,7 +68,7 @@ fn only_the_operator_gets_in_with_or_without_a_disk() {
     for args in [DATA, &[]] {
         let node = joining(free_port()).args(args).start();
         assert_eq!(refusal(&node), Some(SERVER_UNAVAILABLE));
-        against(&node, "queue ls -h 127.0.0.1").failed(1, &["does not know the users"]);
+        against(&node, "queue ls -h 127.0.0.1").failed(1, &["has not received the cluster's users"]);
         against(&node, "cluster status").printed(0, &["new"]);
     }
 }
@@ -80,7 +80,7 @@ fn new_nodes_do_not_vouch_for_each_other() {
     let [first, second] = [free_port(), free_port()];
     let waiting = node("second", second).args(&["--join", &format!("{SECRET}@127.0.0.1:{first}")]).start();
     let third = joining(second).start();
-    let _line = third.wait_for_line("Connected to node second");
+    let _line = third.wait_for_line("connected to peer node=\"second\"");
     assert_eq!([refusal(&waiting), refusal(&third)], [Some(SERVER_UNAVAILABLE); 2]);
     let _first = node("first", first).env("PRIMER_CLUSTER__SECRET", SECRET).start();
     eventually("the cluster turns out to be open", || refusal(&third).is_none());

@@ -33,9 +33,9 @@ fn each_message_of_a_queue_counts_once_at_any_node() {
     let http = Http::as_role(&cluster.nodes[asked], "viewer");
     http.expect("GET queues", 200, &[r#""delivered":30"#]);
     http.expect(&format!("GET queues/jobs?node=node{asked}"), 200, &[r#""delivered":0"#]);
-    against(&cluster.nodes[asked], "queue show jobs --node node9").failed(1, &["there is no node"]);
+    against(&cluster.nodes[asked], "queue show jobs --node node9").failed(1, &["node \"node9\" not found"]);
     cluster.nodes[other].kill9();
-    against(&cluster.nodes[asked], "queue show jobs").printed(0, &[&format!("no answer from node{other}")]);
+    against(&cluster.nodes[asked], "queue show jobs").printed(0, &[&format!("no response from node{other}")]);
     assert_eq!(http.expect("GET queues", 200, &[]).header("x-missing-nodes"), format!("node{other}"));
 }
 
@@ -54,7 +54,7 @@ fn the_state_of_a_rule_is_shown_and_cleared_wherever_it_runs() {
     against(first, "rule state gate").printed(0, &["node0", "node1", "20"]);
     against(first, "rule state gate --node node1").printed(0, &["20"]);
     against(first, "rule state gate --reset").printed(0, &["2 entries"]);
-    against(second, "rule state gate").printed(0, &["remembers nothing"]);
+    against(second, "rule state gate").printed(0, &["no stored state"]);
 
     let follower = &cluster.nodes[1 - leader_of(first, "rules/r")];
     await_messages(follower, "rules/r", 0);
@@ -63,7 +63,7 @@ fn the_state_of_a_rule_is_shown_and_cleared_wherever_it_runs() {
     publish_numbers(first, "in", 0..1);
     expect_numbers(&mut reader, 1..2);
     cluster.nodes[1].kill9();
-    against(&cluster.nodes[0], "rule state gate").printed(0, &["no answer from node1"]);
+    against(&cluster.nodes[0], "rule state gate").printed(0, &["no response from node1"]);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn one_node_lists_the_reports_of_both_sides() {
     let report = &http.get("cluster/heals?node=node1")["heals"][0];
     assert_eq!([&report["node"], &report["other_side"][0]], ["node1", "node0"]);
     sites.nodes[1].kill9();
-    against(&sites.nodes[0], "cluster heals").printed(0, &["node0", "no answer from node1"]);
+    against(&sites.nodes[0], "cluster heals").printed(0, &["node0", "no response from node1"]);
 }
 
 #[test]
@@ -86,12 +86,12 @@ fn the_log_level_is_set_at_all_nodes_or_at_one() {
     let [first, second] = &cluster.nodes[..] else { unreachable!() };
     let http = Http::as_role(first, "administrator");
     against(first, "log-level warn").printed(0, &[]);
-    against(second, "log-level").printed(0, &["level is warn"]);
+    against(second, "log-level").printed(0, &["log level: warn"]);
     http.expect(r#"PUT log?node=node1 {"level":"error"}"#, 200, &["error"]);
-    against(first, "log-level").printed(0, &["level is warn", "at node1: error"]);
+    against(first, "log-level").printed(0, &["log level: warn", "node node1: error"]);
     against(first, "log-level debgu --node node1").failed(1, &["one of error"]);
     cluster.nodes[1].kill9();
-    against(&cluster.nodes[0], "log-level info").printed(0, &["no answer from node1"]);
+    against(&cluster.nodes[0], "log-level info").printed(0, &["no response from node1"]);
 }
 
 /// Regression: a queue whose holders were dead looked empty and well.

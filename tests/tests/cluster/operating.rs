@@ -35,7 +35,7 @@ fn a_drained_node_has_nothing_that_others_lack() {
     let of_last_node = primer(&cluster.nodes[1], &["cluster", "drain"]);
     assert!(String::from_utf8_lossy(&of_last_node.stderr).contains("node0 is draining"), "{of_last_node:?}");
     let status = primer(&cluster.nodes[1], &["status"]);
-    assert!(String::from_utf8_lossy(&status.stdout).contains("node0 is draining"), "{status:?}");
+    assert!(String::from_utf8_lossy(&status.stdout).contains("\"node0\" is draining"), "{status:?}");
     assert_eq!(primer(&cluster.nodes[0], &["health"]).status.code(), Some(1));
     json(&cluster.nodes[0], &["cluster", "resume"]);
     json(&cluster.nodes[0], &["health"]);
@@ -112,8 +112,8 @@ fn the_dump_of_a_follower_restores_the_session_at_a_lone_broker() {
     cluster.nodes[1].start_again();
     expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..21);
     expect_numbers(&mut worker(&cluster.nodes[1], "$queue/jobs"), 0..20);
-    let advice = String::from_utf8(primer(&cluster.nodes[1], &["cluster", "status"]).stderr).expect("text");
-    assert!(advice.contains("restored from a dump") && advice.contains("cluster join"), "{advice}");
+    let hint = String::from_utf8(primer(&cluster.nodes[1], &["cluster", "status"]).stderr).expect("text");
+    assert!(hint.contains("restored from a backup") && hint.contains("cluster join"), "{hint}");
 }
 
 /// Regression: for 0.8 s after its death a node still counted as a copy, and a script wiped the last disk.

@@ -129,7 +129,10 @@ fn the_copies_of_sessions_are_at_brokers() {
 #[test]
 fn a_wrong_line_and_a_taken_port_say_what_to_do() {
     let runtime = Runtime::new().expect("a runtime");
-    let refusal = |builder: primer::Builder| runtime.block_on(builder.start()).expect_err("it fails").to_string();
+    let refusal = |builder: primer::Builder| {
+        let error = primer::Diagnostic::from(runtime.block_on(builder.start()).expect_err("it fails"));
+        format!("{error}\n{}", error.hint.as_deref().unwrap_or_default())
+    };
     assert!(refusal(Node::builder().join("short@gate")).contains("SECRET@HOST"));
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let builder = Node::builder().cluster_bind(taken.local_addr().expect("an address"));
@@ -141,7 +144,7 @@ fn a_wrong_line_and_a_taken_port_say_what_to_do() {
 #[test]
 #[ignore = "slow"]
 fn the_devices_of_a_dead_broker_go_offline_beside_a_program() {
-    let folder = configured("grace = '1s'");
+    let folder = configured("grace_period = '1s'");
     let start = || {
         let cluster = Cluster::start_with(2, &["--data", "data", "--config", &folder.arg("devices.toml")]);
         let program = Program::join(&cluster.nodes[0]);

@@ -133,7 +133,7 @@ fn at_most_once_holds_over_a_cut_and_goes_on_after_forget() {
     let mut near = worker(&sites.nodes[leader], "$queue/once");
     expect_numbers(&mut near, 0..10);
     near.disconnect();
-    let _line = sites.nodes[1 - leader].wait_for_line("The at-most-once groups of the queue");
+    let _line = sites.nodes[1 - leader].wait_for_line("pausing at-most-once groups");
     publish_numbers(&sites.nodes[1 - leader], "$queue/once", 10..20);
     sites.heal();
     expect_numbers(&mut far, 10..20);

@@ -129,7 +129,7 @@ fn a_local_queue_stays_while_another_node_has_messages() {
     publish_numbers(other, "$queue/video", 0..5);
     await_messages(one, "video", 0);
     json(one, &["queue", "rm", "video"]);
-    let _line = other.wait_for_line("has messages here, and stays");
+    let _line = other.wait_for_line("local queue still has messages on this node");
     eventually("the queue is back", || primer(one, &["queue", "show", "video"]).status.success());
     expect_numbers(&mut worker(other, "$queue/video"), 0..5);
 }
@@ -140,7 +140,7 @@ fn a_queue_with_messages_does_not_become_local() {
     let cluster = Cluster::start(2);
     publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..1);
     let refused = primer(&cluster.nodes[0], &["queue", "update", "jobs", "--local"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("empty the queue first"));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("must be empty before it can be made local"));
 }
 
 /// Regression: the broker took a second window of messages for the client, and dropped them when the client left.

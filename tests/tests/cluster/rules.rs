@@ -50,7 +50,7 @@ fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
         json!([all["gate"]["calls"], all["r"]["calls"], all["r"]["waiting"]]) == json!([321, 321, 0])
     });
     assert_eq!(json(first, &["rule", "stats", "gate", "--node", "node1"])["rules"]["gate"]["calls"], 20);
-    against(first, "rule ls --node node9").failed(1, &["there is no node"]);
+    against(first, "rule ls --node node9").failed(1, &["node \"node9\" not found"]);
     let http = Http::as_role(first, "viewer");
     http.expect("GET rules/gate", 200, &[r#""calls":321"#]);
     http.expect("GET rules?node=node2", 200, &[r#""calls":300"#]);
@@ -58,9 +58,9 @@ fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
     http.await_words("/metrics", &["primer_rule_calls_total{rule=\"gate\",verdict=\"ok\"} 1\n"]);
 
     cluster.nodes[2].kill9();
-    against(&cluster.nodes[0], "rule stats gate").printed(0, &[" 21\n", "no answer from node2"]);
+    against(&cluster.nodes[0], "rule stats gate").printed(0, &[" 21\n", "no response from node2"]);
     assert_eq!(http.expect("GET rules/gate", 200, &[r#""calls":21"#]).header("x-missing-nodes"), "node2");
-    http.expect("GET rules?node=node2", 503, &["does not answer"]);
+    http.expect("GET rules?node=node2", 503, &["is not responding"]);
 }
 
 #[test]

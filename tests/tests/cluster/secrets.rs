@@ -59,8 +59,8 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
 
     let data = cluster.nodes[0].dir().join("spare");
     let spare = start("spare", &["--data", data.to_str().expect("a path"), "--join", &join]);
-    let _line = spare.wait_for_line("`primer cluster join` connects it");
-    let _line = spare.wait_for_line("a dump has left out its secrets");
+    let _line = spare.wait_for_line("run `primer cluster join` to rejoin the cluster");
+    let _line = spare.wait_for_line("restored from a dump without its secrets");
     assert!(String::from_utf8_lossy(&primer(&spare, &["bridge", "resume", "up"]).stderr).contains("bridge update"));
     json(&spare, &["bridge", "update", "up", "--remote-password=hunter2"]);
     assert_eq!(json(&spare, &["bridge", "show", "up"])["state"], "paused");
@@ -89,7 +89,7 @@ fn a_copy_of_a_live_node_is_named_and_stays_out() {
     let mut reader = worker(original, "n");
     let _copy = start("node0", &["--data", data.to_str().expect("a path"), "--join", &join]);
     let third = &cluster.nodes[1];
-    assert!(third.wait_for_line("Two machines run as node node0").contains("the second one at 127.0.0.1"));
+    assert!(third.wait_for_line("running as the same node node=\"node0\"").contains("peer=127.0.0.1"));
     assert_eq!(status_of(third, 0)["copy_at"], "127.0.0.1");
     publish_numbers(third, "n", 0..5);
     expect_numbers(&mut reader, 0..5);
@@ -119,7 +119,7 @@ fn a_restored_broker_says_what_keeps_it_from_joining() {
 
     let data = cluster.nodes[0].dir().join("spare");
     let spare = start("spare", &["--data", data.to_str().expect("a path"), "--join", &join]);
-    for (options, why) in [(&[][..], "--with-messages"), (&["--with-messages"], "another secret")] {
+    for (options, why) in [(&[][..], "--with-messages"), (&["--with-messages"], "cluster secret mismatch")] {
         let refused = primer(&spare, &[&["cluster", "join"], options].concat());
         assert!(String::from_utf8_lossy(&refused.stderr).contains(why), "{refused:?}");
     }
@@ -140,7 +140,10 @@ fn the_secret_is_rotated_without_a_stop() {
     expect_numbers(&mut reader, 0..5);
 
     let stranger = start("stranger", &[]);
-    assert!(String::from_utf8_lossy(&primer(&stranger, &["cluster", "join", &old]).stderr).contains("another secret"));
+    assert!(
+        String::from_utf8_lossy(&primer(&stranger, &["cluster", "join", &old]).stderr)
+            .contains("cluster secret mismatch")
+    );
     // Both have the old secret in their arguments, and one has missed the rotations.
     cluster.nodes[0].restart();
     cluster.nodes[2].start_again();
@@ -158,7 +161,7 @@ fn the_secret_is_rotated_without_a_stop() {
 fn a_secret_from_the_guides_is_refused() {
     let guide = include_str!("../../../docs/guides/clusters.md");
     let line = guide.lines().find_map(|line| line.trim().strip_prefix("primer init --join ")).expect("an example");
-    assert!(Launch::new().args(&["--join", line]).refusal().contains("published example"));
+    assert!(Launch::new().args(&["--join", line]).refusal().contains("example from the documentation"));
     let refused = primer(&start("alone", &[]), &["cluster", "join", line]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("published example"));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("example from the documentation"));
 }

@@ -54,7 +54,7 @@ fn copies_are_made_again_so_that_a_second_node_may_die() {
     clients.iter().for_each(|id| subscribe_and_leave(&cluster.nodes[0], id, "orders"));
     publish_numbers(&cluster.nodes[0], "orders", 0..200);
     cluster.nodes[0].kill9();
-    let _line = cluster.nodes[1].wait_for_line("Lost node node0");
+    let _line = cluster.nodes[1].wait_for_line("failing over its sessions node=\"node0\"");
     await_ready(&cluster.nodes[1]);
     cluster.nodes[1].kill9();
     clients.iter().for_each(|id| expect_numbers(&mut resume(&cluster.nodes[2], id), 0..200));
@@ -177,14 +177,14 @@ fn a_follower_without_room_is_no_copy() {
     cluster.client(1, "").ping();
     let mut camera = cluster.client(0, "camera");
     (0..150).for_each(|_| assert_eq!(camera.publish("pictures", vec![7; 300_000], 1), 0));
-    let _line = cluster.nodes[0].wait_for_line("Messages have too few copies");
+    let _line = cluster.nodes[0].wait_for_line("messages are under-replicated");
     assert!(!primer(&cluster.nodes[0], &["cluster", "ready"]).status.success());
     // As the leader, the small node fetched everything, and its evictions deleted the messages at the large node too.
     resume(&cluster.nodes[1], "van").abort();
     std::thread::sleep(10 * SILENCE);
     let mut van = resume(&cluster.nodes[0], "van");
     van.recv_publishes(150);
-    let _line = cluster.nodes[0].wait_for_line("have their copies again");
+    let _line = cluster.nodes[0].wait_for_line("messages are fully replicated again");
 }
 
 /// Regression: new messages at the restarted leader went before the messages that the follower had kept for it.
@@ -208,8 +208,8 @@ fn a_node_that_has_stood_in_fetches_older_messages_first() {
     publish_numbers(&cluster.nodes[1], "orders", 0..100);
     cluster.nodes[0].kill9();
     publish_numbers(&cluster.nodes[1], "orders", 100..200);
-    let _line = cluster.nodes[1].wait_for_line("Lost node node0");
+    let _line = cluster.nodes[1].wait_for_line("failing over its sessions node=\"node0\"");
     cluster.nodes[0].start_again();
-    let _line = cluster.nodes[1].wait_for_line("Merged with node0");
+    let _line = cluster.nodes[1].wait_for_line("network partition healed nodes=\"node0");
     expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..200);
 }

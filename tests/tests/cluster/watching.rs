@@ -36,7 +36,7 @@ fn each_client_and_each_message_counts_once() {
 
     let narrowed = json(&cluster.nodes[0], &["top", "--node", "node2"]);
     assert_eq!(["panel", "van"].map(|client| rows(&narrowed["clients"], "id", client).len()), [0, 1]);
-    against(&cluster.nodes[0], "top --node node9").failed(1, &["there is no node"]);
+    against(&cluster.nodes[0], "top --node node9").failed(1, &["node \"node9\" not found"]);
 }
 
 #[test]
@@ -62,9 +62,9 @@ fn why_finds_a_client_at_any_node_and_names_a_silent_one() {
     let mut cluster = Cluster::start(3);
     let mut panel = cluster.client(1, "panel");
     panel.subscribe("Plant/+", 1);
-    against(&cluster.nodes[0], "why panel plant/1").printed(1, &["is connected", "near misses"]);
+    against(&cluster.nodes[0], "why panel plant/1").printed(1, &["connected from", "similar filters"]);
     cluster.nodes[1].kill9();
-    against(&cluster.nodes[0], "why panel").printed(1, &["no answer from node1"]);
+    against(&cluster.nodes[0], "why panel").printed(1, &["no response from node1"]);
     let all = overview(&cluster, "two nodes raise one alarm", |all| {
         rows(&all["alarms"], "name", "node").iter().any(|alarm| alarm["nodes"] == json!(["node0", "node2"]))
     });

@@ -9,7 +9,7 @@ fn a_configuration_in_order_is_ok_with_what_is_strange() {
     let folder = Folder::new(&[("primer.toml", GOOD)]);
     for line in ["config check -c primer.toml", "serve --config primer.toml --test-config"] {
         let said = folder.run(line, &[]);
-        said.says(&["warning: primer.toml:4: listeners.tcp.lan.bind: everybody who reaches it", "\nok\n"]);
+        said.says(&["warning: primer.toml:4: listeners.tcp.lan.bind: anyone who can reach", "\nok\n"]);
     }
     let said = folder.run("config check", &[("PRIMER_CONFIG", "primer.toml"), ("PRIMER_USER", "a:b")]);
     said.says(&["ok\n"]);
@@ -26,13 +26,13 @@ fn all_faults_are_told_and_nothing_starts() {
         let said = folder.run(line, &[("PRIMER_MQTT__MAX_QOSS", "1")]);
         assert_eq!(said.code, Some(1), "{}", said.stderr);
         said.refuses(&[
-            "PRIMER_MQTT__MAX_QOSS: there is no such variable; did you mean PRIMER_MQTT__MAX_QOS?",
-            "etc/primer.toml:2: mqtt.max_qos: 7 is too much: it is a whole number from 0 to 2",
-            "etc/primer.toml:3: listeners.ssl.a.certfile: it is missing",
-            "etc/primer.toml:4: listeners.ssl.a.keyfile: etc/none.key: there is no such file",
-            "etc/primer.toml:5: acess: there is no such table; did you mean `access`?",
+            "PRIMER_MQTT__MAX_QOSS: unknown environment variable\nhint: did you mean `PRIMER_MQTT__MAX_QOS`?",
+            "etc/primer.toml:2: mqtt.max_qos: must be an integer from 0 to 2, got 7",
+            "etc/primer.toml:3: listeners.ssl.a.certfile: missing required setting",
+            "etc/primer.toml:4: listeners.ssl.a.keyfile: file etc/none.key not found",
+            "etc/primer.toml:5: acess: unknown table\nhint: did you mean `access`?",
         ]);
-        assert_eq!(said.stderr.lines().count(), 5, "{}", said.stderr);
+        assert_eq!(said.stderr.lines().filter(|line| !line.starts_with("hint: ")).count(), 5, "{}", said.stderr);
     }
 }
 
@@ -40,12 +40,12 @@ fn all_faults_are_told_and_nothing_starts() {
 fn files_that_cannot_be_read_are_named() {
     let folder = Folder::new(&[("folder/x", ""), ("bad.toml", "a = [1,\n")]);
     std::fs::write(folder.path("binary.toml"), [0xff, 0xfe, 0]).expect("a file");
-    folder.run("config check -c none.toml", &[]).refuses(&["--config: cannot read none.toml: No such file"]);
-    folder.run("config check -c folder", &[]).refuses(&["--config: cannot read folder: Is a directory"]);
-    folder.run("config check -c binary.toml", &[]).refuses(&["cannot read binary.toml: ", "UTF-8"]);
+    folder.run("config check -c none.toml", &[]).refuses(&["--config: failed to read none.toml: No such file"]);
+    folder.run("config check -c folder", &[]).refuses(&["--config: failed to read folder: Is a directory"]);
+    folder.run("config check -c binary.toml", &[]).refuses(&["failed to read binary.toml: ", "UTF-8"]);
     folder.run("config check -c bad.toml", &[]).refuses(&["bad.toml:", "column "]);
     // Reading stops at the size limit, even if the file is endless.
-    folder.run("config check -c /dev/zero", &[]).refuses(&["cannot read /dev/zero: it has more than 4 MiB"]);
+    folder.run("config check -c /dev/zero", &[]).refuses(&["failed to read /dev/zero: file is larger than 4 MiB"]);
 }
 
 #[test]
@@ -56,14 +56,15 @@ fn a_value_is_explained_with_where_it_comes_from() {
     let environment = [("PRIMER_CONFIG", "primer.toml"), ("PRIMER_MQTT__MAX_QOS", "0")];
     explain("mqtt.max_qos", &environment).says(&["mqtt.max_qos = 0\n", "from      PRIMER_MQTT__MAX_QOS\n"]);
     explain("mqtt.max_qos --set mqtt.max_qos=2", &environment).says(&["mqtt.max_qos = 2\n", "from      --set\n"]);
-    let said = explain("-c primer.toml --set storage.gather=20ms", &[]);
-    said.says(&["mqtt.max_qos = 1  # primer.toml:2\n", "storage.gather = \"20ms\"  # --set\n"]);
+    let said = explain("-c primer.toml --set storage.commit_delay=20ms", &[]);
+    said.says(&["mqtt.max_qos = 1  # primer.toml:2\n", "storage.commit_delay = \"20ms\"  # --set\n"]);
     assert!(!said.stdout.contains("default"), "{}", said.stdout);
     Folder::new(&[])
         .run("config explain --all", &[])
         .says(&["listeners.tcp.default.bind = \"localhost:1883\"  # default\n"]);
-    explain("max_inflight_messages", &[]).says(&["mosquitto's max_inflight_messages is mqtt.max_inflight and "]);
-    explain("mqtt.max_qoss", &[]).refuses(&["mqtt.max_qoss: there is no such key; did you mean `mqtt.max_qos`?"]);
+    explain("max_inflight_messages", &[])
+        .says(&["mosquitto's max_inflight_messages corresponds to mqtt.max_inflight and "]);
+    explain("mqtt.max_qoss", &[]).refuses(&["mqtt.max_qoss: unknown setting\nhint: did you mean `mqtt.max_qos`?"]);
 }
 
 #[test]
@@ -84,7 +85,7 @@ fn what_is_shown_can_be_served_and_has_no_password() {
     said.says(&["users = [\"ann:***\"]"]);
     assert!(!said.stdout.contains("swordfish"));
     let said = folder.run("config check --user :swordfish", &[]);
-    said.refuses(&["--user: access.users: what is given is not a list of users"]);
+    said.refuses(&["--user: access.users: must be a list of \"NAME:PASSWORD\" strings"]);
     assert!(!said.stderr.contains("swordfish"), "{}", said.stderr);
 }
 
@@ -109,9 +110,9 @@ fn an_option_that_is_wrong_is_refused_by_its_name() {
         ("serve --max-qos 1", "--set mqtt.max_qos=VALUE"),
         ("serve --bind example.org", "--bind"),
         ("serve --port 70000", "--port"),
-        ("serve --rules none", "--rules: rules.directory: none: there is no such directory"),
+        ("serve --rules none", "--rules: rules.directory: directory none not found"),
         ("serve --user nobody", "--user: access.users"),
-        ("serve --queues none", "--queues: cannot read none"),
+        ("serve --queues none", "--queues: failed to read none"),
         ("serve --disk-limit 1G", "--data"),
     ] {
         folder.run(line, &[]).refuses(&[text]);

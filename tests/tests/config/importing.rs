@@ -23,17 +23,15 @@ fn a_mosquitto_conf_becomes_a_primer_toml() {
         "[bridges.other]\nenabled = false\naddress = \"mqtts://192.0.2.1:1883\"",
         "# mosquitto.conf:3: autosave",
     ]);
-    let (lost, needless) = said.stderr.split_once("What is not needed:\n").expect("two groups");
-    assert!(lost.starts_with("What behaves differently:\nmosquitto.conf:7: bridge_psk: "), "{}", said.stderr);
+    let (lost, needless) = said.stderr.split_once("Options that are no longer needed:\n").expect("two groups");
+    assert!(lost.starts_with("Differences from mosquitto:\nmosquitto.conf:7: bridge_psk: "), "{}", said.stderr);
     assert!(needless.starts_with("mosquitto.conf:3: autosave_interval: "), "{}", said.stderr);
     assert_eq!(folder.run("import mosquitto.conf --output primer.toml", &[]).code, Some(3));
     assert_eq!(folder.read("primer.toml"), said.stdout);
     folder.run("config check -c primer.toml", &[]).says(&["ok\n"]);
-    folder.run("import mosquitto.conf -o primer.toml", &[]).refuses(&["primer.toml: it is there already"]);
+    folder.run("import mosquitto.conf -o primer.toml", &[]).refuses(&["primer.toml already exists"]);
     // An existing output file is reported before the input file is read.
-    folder
-        .run("import none.conf -o primer.toml", &[])
-        .refuses(&["primer.toml: it is there already, and is not replaced: "]);
+    folder.run("import none.conf -o primer.toml", &[]).refuses(&["primer.toml already exists\nhint: "]);
     assert_eq!(folder.read("primer.toml"), said.stdout);
 }
 
@@ -41,16 +39,19 @@ fn a_mosquitto_conf_becomes_a_primer_toml() {
 fn what_is_wrong_is_said_with_its_line() {
     let folder = Folder::new(&[("mosquitto.conf", "\nlistener x\nmax_qos 9\n")]);
     let said = folder.run("import mosquitto.conf", &[]);
-    said.refuses(&["mosquitto.conf:2: listener: `x` is no port", "mosquitto.conf:3: max_qos: 9 is too much"]);
+    said.refuses(&[
+        "mosquitto.conf:2: listener: must be a port number",
+        "mosquitto.conf:3: max_qos: must be an integer from 0 to 2, got 9",
+    ]);
     assert!(said.stdout.is_empty(), "{}", said.stdout);
-    folder.run("import none.conf", &[]).refuses(&["none.conf: cannot read it"]);
+    folder.run("import none.conf", &[]).refuses(&["none.conf: failed to read file"]);
 }
 
 #[test]
 fn words_that_no_mosquitto_has_end_it() {
     let folder = Folder::new(&[("m.conf", "listener 1883\nalow_anonymous true\n")]);
     let said = folder.run("import m.conf", &[]);
-    said.refuses(&["m.conf:2: alow_anonymous: mosquitto has no such word; did you mean `allow_anonymous`?"]);
+    said.refuses(&["m.conf:2: alow_anonymous: unknown mosquitto option\nhint: did you mean `allow_anonymous`?"]);
     assert_eq!((said.code, &*said.stdout), (Some(1), ""));
 }
 
@@ -58,8 +59,8 @@ fn words_that_no_mosquitto_has_end_it() {
 fn a_mosquitto_conf_that_is_served_is_understood() {
     let folder = Folder::new(&[("mosquitto.conf", CONF)]);
     let said = folder.run("serve -c mosquitto.conf", &[]);
-    let says = "primer: mosquitto.conf:1: this looks like a mosquitto.conf: `primer import mosquitto.conf` makes a \
-                configuration of it\n";
+    let says = "error: mosquitto.conf:1: this looks like a mosquitto.conf, not a TOML file\n\
+                hint: convert it with `primer import mosquitto.conf`\n";
     assert_eq!((said.code, &*said.stderr), (Some(1), says));
 }
 
@@ -67,16 +68,16 @@ fn a_mosquitto_conf_that_is_served_is_understood() {
 fn an_import_that_cannot_keep_the_access_rules_says_so_first_and_exits_with_3() {
     for (lines, words, is_off) in [
         ("plugin /usr/lib/ldap.so", "cannot load this plugin", true),
-        ("auth_plugin go-auth.so\nauth_opt_backends postgres", "the backend `postgres`", true),
-        ("auth_plugin go-auth.so\nauth_opt_backends http\nauth_opt_http_host auth", "not about each topic", true),
-        ("allow_anonymous true\nacl_file acl", "nothing checks the names", false),
+        ("auth_plugin go-auth.so\nauth_opt_backends postgres", "backend \"postgres\"", true),
+        ("auth_plugin go-auth.so\nauth_opt_backends http\nauth_opt_http_host auth", "for authentication only", true),
+        ("allow_anonymous true\nacl_file acl", "usernames are not authenticated", false),
     ] {
         let conf = format!("autosave_interval 60\nlistener 1883\n{lines}\n");
         let folder = Folder::new(&[("m.conf", &conf), ("acl", "user admin\ntopic #\n")]);
         let said = folder.run("import m.conf", &[]);
         assert_eq!((said.code, said.stdout.contains("enabled = false")), (Some(3), is_off), "{lines}");
-        let first = said.stderr.split("What is not needed:").next().expect("a text");
-        assert!(first.starts_with("What behaves differently:") && first.contains(words), "{}", said.stderr);
+        let first = said.stderr.split("Options that are no longer needed:").next().expect("a text");
+        assert!(first.starts_with("Differences from mosquitto:") && first.contains(words), "{}", said.stderr);
     }
 }
 
@@ -96,7 +97,7 @@ fn the_files_of_plugins_become_those_of_their_listeners() {
         let toml = folder.read("primer.toml");
         let is_named = |key: &str, file: &str| toml.lines().any(|line| line.starts_with(key) && line.contains(file));
         assert!(is_named("password_file", "users") && is_named("acl_file", "acl"), "{toml}");
-        assert_eq!(toml.contains("own_access = true"), lines.contains("plugin_use"), "{toml}");
+        assert_eq!(toml.contains("separate_access = true"), lines.contains("plugin_use"), "{toml}");
         folder.run("config check -c primer.toml", &[]).says(&["ok\n"]);
     }
 }

@@ -32,7 +32,7 @@ fn users_of_a_file_are_the_only_ones() {
     let folder = Folder::new(&[("secret", "ann:pass:word\n")]);
     let broker = Launch::new().env("PRIMER_ACCESS__USERS_FILE", &folder.path("secret")).start();
     let list = |arguments: &str| folder.run(&format!("queue ls -p {} {arguments}", broker.port()), &[]);
-    list("-u ann -P pass:word").refuses(&["operators' socket"]);
+    list("-u ann -P pass:word").refuses(&["permission denied to manage"]);
     list("-u ann -P other").refuses(&["bad user name or password"]);
     list("-h 127.0.0.1").refuses(&["-u NAME -P PASSWORD"]);
     assert!(!broker.stderr().contains("pass:word"), "{}", broker.stderr());
@@ -45,16 +45,20 @@ fn a_reload_takes_what_it_can_and_a_wrong_one_changes_nothing() {
     let mut broker = Launch::new().args(&["-c", &folder.path("primer.toml")]).start();
     folder.write("primer.toml", "[mqtt]\nmax_qos = 9\n");
     broker.hang_up();
-    let _ = broker.wait_for_line("the configuration is wrong and stays as it was");
+    let _ = broker.wait_for_line("failed to reload configuration; keeping current settings");
     assert!(broker.wait_for_line("primer.toml:2: ").contains("mqtt.max_qos"));
     folder.write(
         "primer.toml",
         "[log]\nlevel = 'debug'\n[node]\nname = 'n'\n[queues.a]\npriority = 1\n[queues.b]\npriority = 8\n",
     );
     broker.hang_up();
-    let _ = broker.wait_for_line("log.level: \"info\" becomes \"debug\"");
-    assert!(broker.wait_for_line("node.name: \"primer\" becomes \"n\"").contains("it needs a restart"));
-    let _ = broker.wait_for_line("queues.b: it is new");
+    let _ = broker.wait_for_line("setting=log.level change=changed from \"info\" to \"debug\"");
+    assert!(
+        broker
+            .wait_for_line("setting=node.name change=changed from \"primer\" to \"n\"")
+            .contains("requires a restart")
+    );
+    let _ = broker.wait_for_line("setting=queues.b change=added");
     folder.run(&format!("queue put b -m x -p {}", broker.port()), &[]).says(&[]);
     folder.run(&format!("queue show b --json -p {}", broker.port()), &[]).says(&["\"priority\":8"]);
 }
@@ -62,7 +66,7 @@ fn a_reload_takes_what_it_can_and_a_wrong_one_changes_nothing() {
 #[test]
 fn the_log_can_be_json() {
     let broker = Launch::new().env("PRIMER_LOG__FORMAT", "json").start();
-    let line = broker.wait_for_line("MQTT 3.1");
+    let line = broker.wait_for_line("listening for MQTT");
     let value: serde_json::Value = serde_json::from_str(&line).expect("JSON");
     assert_eq!(value["level"], "INFO");
 }

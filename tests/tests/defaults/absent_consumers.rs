@@ -75,7 +75,7 @@ fn a_full_queue_trims_for_a_topic_and_refuses_a_push() {
         assert_eq!(against(&broker, &format!("queue get {name}")).text(), "25\n");
     }
     against(&broker, "status")
-        .printed(3, &["bound is full (max_messages was reached", "ruled is full", "roomy is 83 % full"]);
+        .printed(3, &["\"bound\" is full (max_messages reached", "\"ruled\" is full", "\"roomy\" is 83% full"]);
 }
 
 #[test]

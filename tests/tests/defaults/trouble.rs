@@ -28,11 +28,11 @@ fn a_dead_worker_is_an_alarm_that_a_rule_and_a_bridge_pass_on() {
     let mut panel = Client::v5(broker.addr(), "panel");
     panel.subscribe("tell", 1);
     Client::v5(broker.addr(), "worker").subscribe("$queue/jobs", 1);
-    against(&broker, "status").printed(0, &["All is well"]);
+    against(&broker, "status").printed(0, &["No active alarms"]);
     panel.publish("$queue/jobs", "print", 1);
     assert_eq!(next_text(&mut panel), "queue_unattended");
     assert!(next_text(&mut phone).contains("no consumer"));
-    against(&broker, "status").printed(3, &["the queue jobs", "no consumer"]);
+    against(&broker, "status").printed(3, &["queue \"jobs\"", "no consumer"]);
     against(&broker, "queue get jobs").text();
     assert_eq!([next_text(&mut panel), next_text(&mut phone)], ["over", ""]);
 }
@@ -44,7 +44,7 @@ fn a_lost_node_changes_the_exit_codes_and_is_a_retained_alarm() {
     let mut panel = Client::v5(nodes[0].addr(), "panel");
     panel.subscribe("$SYS/brokers/+/alarms/node/#", 1);
     nodes[1].kill9();
-    assert!(next_text(&mut panel).contains("node1 does not answer"));
+    assert!(next_text(&mut panel).contains(r#"\"node1\" is unreachable"#));
     for command in ["status", "cluster status"] {
         against(&nodes[0], command).printed(3, &["node1"]);
     }

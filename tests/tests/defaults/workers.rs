@@ -26,7 +26,7 @@ fn mosquitto_sub_without_a_qos_takes_no_job() {
     peers::command("mosquitto_sub").args(words.split(' ')).output().expect("it runs");
     assert_eq!(waiting(&broker), 300);
     let _line = broker.wait_for_line("use QoS 1");
-    against(&broker, "why curious").printed(1, &["does not get messages: its SUBSCRIBE", "$browse/jobs"]);
+    against(&broker, "why curious").printed(1, &["curious: subscription to", "$browse/jobs"]);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_subscription_that_can_never_deliver_is_refused() {
     for filter in ["$queue/q/plant/#", "$queue/q/plant/7", "$dead/q/plant/#", "$browse/q/plant/#", "$delayed/5/a"] {
         assert_eq!(client.subscribe(filter, 1), 0x8F, "{filter}");
     }
-    against(&broker, "sub -V 5 -t $queue/q/plant/#").said(1, &["takes no topic filter"]);
+    against(&broker, "sub -V 5 -t $queue/q/plant/#").said(1, &["do not support topic filters"]);
     assert_eq!(client.subscribe("$queue/q/urgent", 1), 1, "a worker may start before its queue");
     against(&broker, "queue create q/plant").text();
     assert_eq!(client.subscribe("$queue/q/plant/#", 1), 1);

@@ -1,7 +1,8 @@
 //! `primer demo`, as a visitor runs it.
 
 use std::{
-    io::{BufRead, BufReader, Read},
+    io::{BufRead, BufReader, Read, Write},
+    net::TcpStream,
     path::Path,
     process::{Child, ChildStdout, Command, Stdio},
 };
@@ -83,6 +84,42 @@ fn the_plant_loses_nothing_to_a_killed_node_and_a_killed_uplink() {
             matches!(demo.figures(route)[..], [acknowledged @ (1..), delivered, _, 0, 0] if delivered >= acknowledged)
         );
     }
+}
+
+/// Regression: the demo said "Your rule is active" about any rule that compiled.
+#[test]
+fn edited_rule_is_reported_as_failing_until_fixed() {
+    let mut demo = Demo::start(&["--for", "60s", "--manual"]);
+    let rule = demo.after("Edit")[0].to_owned();
+    let edit = |body: &str| {
+        // Renamed into place, so that the demo never reads half of the file.
+        let draft = Path::new(&rule).with_file_name("../draft");
+        std::fs::write(&draft, format!(r#"rule("overheat", "plant/+/temp", |msg| {{ {body} }});"#)).expect("the file");
+        std::fs::rename(&draft, &rule).expect("the rename");
+    };
+    edit("msg.json.missing.field");
+    demo.await_words("Your rule \"overheat\" is failing: heat.rhai:1");
+    assert!(!demo.said.contains("Your rule is active"));
+    edit("ok");
+    demo.await_words("Your rule is active");
+    assert_eq!(demo.said.matches("is failing").count(), 1);
+    Command::new("kill").args(["-INT", &demo.process.id().to_string()]).status().expect("kill runs");
+    demo.end();
+}
+
+/// Regression: the only dashboard link led to the first node, so killing that node locked the visitor out.
+#[test]
+#[ignore = "slow"]
+fn killing_first_node_prints_sign_in_link_for_second() {
+    let mut demo = Demo::start(&["--for", "30s", "--manual"]);
+    Command::new("kill").args(["-KILL", demo.after("pid ")[0]]).status().expect("kill runs");
+    demo.await_words("continue on gate-2:\nDashboard  http://");
+    let link = demo.after("Dashboard  http://")[1];
+    let (address, path) = link.split_once('/').expect("link has a path");
+    let mut stream = TcpStream::connect(address).expect("second node serves HTTP");
+    write!(stream, "GET /{path} HTTP/1.0\r\n\r\n").expect("request is sent");
+    let response = std::io::read_to_string(stream).expect("response is text");
+    assert!(response.contains("set-cookie: primer_"), "{response}");
 }
 
 #[test]

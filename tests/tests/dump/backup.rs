@@ -151,7 +151,7 @@ fn a_backup_gives_way_when_the_store_needs_the_room_of_its_files() {
     let removed = open.iter().filter(|path| path.to_string_lossy().ends_with(".redb (deleted)")).count();
     assert!(removed <= 1, "only a file that is being closed: {open:?}");
     let error = read(&mut publisher, &started).expect_err("no backup");
-    assert!(error.contains("the store needs the room"), "{error}");
+    assert!(error.contains("backup aborted to free disk space"), "{error}");
 }
 
 #[test]
@@ -182,8 +182,11 @@ fn a_backup_that_is_cut_off_or_damaged_is_refused_and_changes_nothing() {
     let whole = fs::read(&file).expect("the file");
     let mut damaged = whole.clone();
     damaged[whole.len() / 2] ^= 1;
-    let cases =
-        [(&whole[..whole.len() / 2], "cut off"), (&whole[..whole.len() - 1], "cut off"), (&damaged[..], "dump")];
+    let cases = [
+        (&whole[..whole.len() / 2], "is truncated"),
+        (&whole[..whole.len() - 1], "is truncated"),
+        (&damaged[..], "backup "),
+    ];
     for (bytes, why) in cases {
         fs::write(&file, bytes).expect("a file");
         primer(&["restore", "--merge", "--data", &data, &file]).failed_with(&["nothing was restored", why]);

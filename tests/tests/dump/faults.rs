@@ -40,13 +40,13 @@ fn a_dump_that_was_cut_off_is_refused_wherever_it_was_cut() {
     let dump = dumped(&place);
     let end = dump.len() - 1; // without the line end of the last line, which is optional
     for len in [end - 1, end - 20, end - 100, dump.len() / 2, 200] {
-        refused(&place, &dump[..len], &["cut off", "get it anew"]);
+        refused(&place, &dump[..len], &["is truncated", "copy the file again"]);
     }
-    refused(&place, b"", &["no dump of Primer"]);
+    refused(&place, b"", &["not a Primer backup"]);
     // Cuts between whole lines.
     let lines: Vec<&[u8]> = dump.split_inclusive(|byte| *byte == b'\n').collect();
-    refused(&place, &lines[..lines.len() - 1].concat(), &["cut off", &format!("after line {}", 24 + rows(&dump))]);
-    refused(&place, &[&lines[..3], &lines[4..]].concat().concat(), &["altered", "checksum"]);
+    refused(&place, &lines[..lines.len() - 1].concat(), &["is truncated", &format!("after line {}", 24 + rows(&dump))]);
+    refused(&place, &[&lines[..3], &lines[4..]].concat().concat(), &["is corrupt", "checksum"]);
     primer_with(&["restore", "--data", &place.arg("target"), "-"], &dump[..end]).good();
 }
 
@@ -56,13 +56,17 @@ fn a_dump_that_was_altered_is_refused() {
     let place = ScratchDir::new("dump");
     let dump = dumped(&place);
     let text = String::from_utf8(dump.clone()).expect("text");
-    refused(&place, text.replace("small/t", "small/u").as_bytes(), &["altered", "checksum"]);
-    refused(&place, text.replace("\"sessions\":1", "\"sessions\":2").as_bytes(), &["altered", "1 sessions", "says 2"]);
-    refused(&place, &[&dump[..], &dump[..]].concat(), &["comes after the last line"]);
+    refused(&place, text.replace("small/t", "small/u").as_bytes(), &["is corrupt", "checksum"]);
+    refused(
+        &place,
+        text.replace("\"sessions\":1", "\"sessions\":2").as_bytes(),
+        &["is corrupt", "1 sessions", "expected 2"],
+    );
+    refused(&place, &[&dump[..], &dump[..]].concat(), &["data after the end marker"]);
     let packed = place.arg("packed.gz");
     primer(&["backup", "--data", &place.arg("data"), "--compress", &packed]).good();
     let mut packed = fs::read(packed).expect("the packed dump");
-    refused(&place, &packed[..packed.len() - 9], &["cut off"]);
+    refused(&place, &packed[..packed.len() - 9], &["is truncated"]);
     let middle = packed.len() / 2;
     packed[middle] ^= 0x10;
     primer_with(&["restore", "--data", &place.arg("target"), "-"], &packed).failed_with(&["nothing was restored"]);
@@ -85,21 +89,21 @@ fn bad_lines_are_told_with_their_number_and_what_was_expected() {
     let subscriber = session("a").replace("{}", &format!(r#"{{"f":{options}}}"#));
     let stranger = session("a").replace("{}", r#"{},"by":{"client_id":"a","address":"nowhere"}"#);
     for (lines, texts) in [
-        (vec!["hello"], vec!["no dump of Primer", "`hello`"]),
-        (vec!["{}"], vec!["no dump of Primer", "expected {\"primer_dump\""]),
-        (vec![&*header.replace("8,", "7,")], vec!["format 7", "reads only"]),
-        (vec![&*header.replace("8,", "10,")], vec!["format 10", "reads only"]),
-        (vec![header, &session(r"a\tb")], vec!["line 2", "client_id", "control characters"]),
+        (vec!["hello"], vec!["not a Primer backup", "got \"hello\""]),
+        (vec!["{}"], vec!["not a Primer backup", "must be {\"primer_dump\""]),
+        (vec![&*header.replace("8,", "7,")], vec!["format 7", "supports formats"]),
+        (vec![&*header.replace("8,", "10,")], vec!["format 10", "supports formats"]),
+        (vec![header, &session(r"a\tb")], vec!["line 2", "invalid client ID", "control characters"]),
         (vec![header, &retained.replace(r#""t""#, r#""a\tb""#)], vec!["line 2", "topic name"]),
         (vec![header, "garbage"], vec!["line 2", "expected", "JSON"]),
         (vec![header, "{\"what\":1}"], vec!["line 2", "unknown variant `what`"]),
-        (vec![header, &session("a"), &session("a")], vec!["line 3", "\"a\"", "once in a dump"]),
+        (vec![header, &session("a"), &session("a")], vec!["line 3", "\"a\"", "unique"]),
         (vec![header, &subscriber.replace(r#""f""#, r##""#/f""##)], vec!["line 2", "topic filter"]),
         (vec![header, &subscriber.replace(r#""qos":1"#, r#""qos":3"#)], vec!["line 2", "QoS 3", "0, 1 or 2"]),
         (vec![header, &subscriber.replace(r#""qos""#, r#""log""#)], vec!["line 2", "unknown field `log`"]),
         (vec![header, &stranger], vec!["line 2", "nowhere", "IP address"]),
-        (vec![header, &session("")], vec!["line 2", "client_id"]),
-        (vec![header, &to_session("a", 1)], vec!["line 2", "no session of \"a\"", "expected a session"]),
+        (vec![header, &session("")], vec!["line 2", "invalid client ID"]),
+        (vec![header, &to_session("a", 1)], vec!["line 2", "unknown session \"a\"", "expected the session"]),
         (vec![header, &session("a"), &to_session("a", 3)], vec!["line 3", "QoS 3", "0, 1 or 2"]),
         (vec![header, &retained.replace("\"t\"", "\"t/#\"")], vec!["line 2", "wildcard", "topic name"]),
         (vec![header, &retained.replace("\"\"", "\"?\"")], vec!["line 2", "base64"]),
@@ -108,8 +112,8 @@ fn bad_lines_are_told_with_their_number_and_what_was_expected() {
             vec![header, &retained.replace("\"payload\"", "\"color\":1,\"payload\"")],
             vec!["line 2", "unknown field `color`"],
         ),
-        (vec![header, &message("")], vec!["line 2", "goes nowhere"]),
-        (vec![header, header], vec!["line 2", "second first line"]),
+        (vec![header, &message("")], vec!["line 2", "has no destination"]),
+        (vec![header, header], vec!["line 2", "second header"]),
     ] {
         // The last line has the correct checksum, so that only the content of the other lines is wrong.
         let body = lines.join("\n") + "\n";
@@ -143,7 +147,8 @@ fn a_directory_with_a_store_or_a_broker_is_not_restored_into() {
     let before = files(&place.file("other"));
     primer(&["restore", "--data", &other, &file]).failed_with(&[
         "not empty",
-        "1 sessions, 0 queues, 0 tables and 3 messages",
+        "1 sessions, 0 queues, 0 tables",
+        "3 messages",
         "--merge",
     ]);
     assert!(before == files(&place.file("other")), "a refused restore changes nothing");
@@ -161,7 +166,7 @@ fn a_directory_with_a_store_or_a_broker_is_not_restored_into() {
     stop(broker);
     for args in [vec!["backup"], vec!["store", "check"], vec!["store", "stats"]] {
         let nowhere = place.arg("nowhere");
-        primer(&[&args[..], &["--data", &nowhere]].concat()).failed_with(&["no store in", &nowhere]);
+        primer(&[&args[..], &["--data", &nowhere]].concat()).failed_with(&["no store found in", &nowhere]);
         assert!(!place.file("nowhere").exists(), "looking made a directory");
     }
     // A store that a broker has created but that holds no data counts as empty.
@@ -177,10 +182,10 @@ fn a_dump_that_fails_leaves_no_file() {
     let place = ScratchDir::new("dump");
     let _dump = dumped(&place);
     let file = place.arg("missing/dump");
-    primer(&["backup", "--data", &place.arg("data"), &file]).failed_with(&["cannot write", "missing/dump"]);
+    primer(&["backup", "--data", &place.arg("data"), &file]).failed_with(&["failed to write", "missing/dump"]);
     let target = place.arg("target");
     let dump = primer(&["backup", "--data", &place.arg("data")]).good().stdout;
     let too_large = String::from_utf8(dump).expect("text");
     primer_with(&["restore", "--data", &target, "--disk-limit", "1M", "-"], too_large.as_bytes())
-        .failed_with(&["too little"]);
+        .failed_with(&["must be a size of at least"]);
 }

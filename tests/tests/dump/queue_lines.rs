@@ -31,11 +31,11 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
         (vec![jobs.replace("\"next\"", "\"color\":1,\"next\"")], vec!["line 2", "unknown field `color`"]),
         (vec![with_group(&group.replace("\"from\"", "\"color\":1,\"from\""))], vec!["line 2", "unknown field `color`"]),
         (vec![jobs.replace("\"paused\":false,", "")], vec!["line 2", "missing field `paused`"]),
-        (vec![jobs.replace("\"jobs\"", "\"a//b\"")], vec!["line 2", "\"a//b\"", "level"]),
-        (vec![jobs.to_owned(), jobs.to_owned()], vec!["line 3", "\"jobs\" was there before", "once in a dump"]),
-        (vec![with_group(&format!("{group},{group}"))], vec!["line 2", "\"g\" was there before"]),
-        (vec![with_group(&many.join(","))], vec!["line 2", "65 groups", "64 at most"]),
-        (vec![with_group(&group.replace("0}", "0,\"done\":[[7,3]]}"))], vec!["line 2", "ends before it begins"]),
+        (vec![jobs.replace("\"jobs\"", "\"a//b\"")], vec!["line 2", "\"a//b\"", "invalid queue name"]),
+        (vec![jobs.to_owned(), jobs.to_owned()], vec!["line 3", "duplicate queue \"jobs\"", "unique"]),
+        (vec![with_group(&format!("{group},{group}"))], vec!["line 2", "duplicate group \"g\""]),
+        (vec![with_group(&many.join(","))], vec!["line 2", "65 groups", "at most 64"]),
+        (vec![with_group(&group.replace("0}", "0,\"done\":[[7,3]]}"))], vec!["line 2", "ends before it starts"]),
         (vec![jobs.replace("\"next\":0", "\"next\":4611686018427387904")], vec!["line 2", "below 2^62"]),
         (
             vec![jobs.replace("\"paused\"", "\"definition\":{\"priority\":10},\"paused\"")],
@@ -45,11 +45,11 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
             vec![jobs.replace("\"paused\"", "\"definition\":{\"what\":10},\"paused\"")],
             vec!["line 2", "unknown field `what`"],
         ),
-        (vec![message.clone()], vec!["line 2", "no queue \"jobs\"", "expected a queue that has a line"]),
-        (vec![jobs.to_owned(), message.clone(), message.clone()], vec!["line 4", "second message at position 0"]),
+        (vec![message.clone()], vec!["line 2", "unknown queue \"jobs\"", "expected the queue to be defined"]),
+        (vec![jobs.to_owned(), message.clone(), message.clone()], vec!["line 4", "duplicate message at position 0"]),
         (vec![jobs.to_owned(), message.replace("4,", "10,")], vec!["line 3", "priority 10", "0 to 9"]),
         (vec![jobs.to_owned(), message.replace("1}", "1,\"color\":1}")], vec!["line 3", "unknown field `color`"]),
-        (vec![jobs.to_owned(), message.replace("1}", "1,\"key\":7}")], vec!["line 3", "a text, or {\"base64\""]),
+        (vec![jobs.to_owned(), message.replace("1}", "1,\"key\":7}")], vec!["line 3", "a string or {\"base64\""]),
         (
             vec![
                 jobs.to_owned(),
@@ -58,7 +58,7 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
                     r#""reason":"bored","deliveries":1,"died_unix_ms":1}"#
                 )),
             ],
-            vec!["line 3", "the reason \"bored\"", "`rejected`"],
+            vec!["line 3", "reason \"bored\"", "`rejected`"],
         ),
     ] {
         let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
@@ -66,7 +66,7 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
     }
     let wrong = r#""sessions":0,"queues":2,"tables":0,"rows":0,"messages":0"#;
     let none = r#""sessions":0,"messages":0"#;
-    refused(&place, &made_up(&[jobs], wrong), &["altered", "1 queues", "says 2"]);
+    refused(&place, &made_up(&[jobs], wrong), &["is corrupt", "1 queues", "expected 2"]);
     refused(&place, &made_up(&[jobs], none), &["line 3", "missing field `queues`"]);
 }
 
@@ -120,5 +120,5 @@ fn what_no_client_of_mqtt_can_say_is_restored_as_well() {
     );
     primer_with(&["restore", "--data", &other, "-"], &nothing).good();
     primer_with(&["restore", "--data", &other, "-"], &dump)
-        .failed_with(&["0 sessions, 1 queues, 0 tables and 0 messages"]);
+        .failed_with(&["0 sessions, 1 queues, 0 tables, 0 device rows, 0 messages"]);
 }

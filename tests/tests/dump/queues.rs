@@ -252,8 +252,11 @@ fn a_merge_puts_the_messages_of_the_dump_behind_those_that_are_there() {
     queue(&broker, "put quiet -m waits-for-a-group");
     queue(&broker, "put only-there -m stays");
     stop(broker);
-    primer_with(&["restore", "--data", &into, "-"], &dump)
-        .failed_with(&["3 queues, 0 tables and 5 messages", "--merge"]);
+    primer_with(&["restore", "--data", &into, "-"], &dump).failed_with(&[
+        "3 queues, 0 tables",
+        "5 messages",
+        "--merge",
+    ]);
     primer_with(&["restore", "--merge", "--data", &into, "-"], &dump).good();
     primer(&["store", "check", "--data", &into]).good();
     let merged = primer(&["backup", "--data", &into]).good().stdout;
@@ -338,7 +341,10 @@ fn stats_name_queues_beside_sessions() {
     assert_eq!(largest[2], (&named[2], &json!(0), &json!(0)));
     assert!(stats["queues"][0]["oldest_unix_ms"].as_u64().is_some_and(|unix_ms| unix_ms > 1_600_000_000_000));
     let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).good().stdout).expect("text");
-    assert!(text.contains("queue jobs  1 groups, the oldest ") && text.contains("queue empty  0 groups\n"), "{text}");
+    assert!(
+        text.contains("queue jobs  1 groups, oldest message ") && text.contains("queue empty  0 groups\n"),
+        "{text}"
+    );
     let check = primer(&["store", "check", "--json", "--data", &data]).good().json();
     assert_eq!((&check["sound"], &check["records_damaged"]), (&json!(true), &json!(0)));
 }

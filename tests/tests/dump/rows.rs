@@ -77,7 +77,7 @@ fn a_merge_replaces_rows_one_by_one() {
     let replacing = row("t", "both", "bmV3");
     let added = row("t", "added", "");
     let dump = dump_of(&[replacing.clone(), added.clone()]);
-    primer_with(&["restore", "--data", &data, "-"], &dump).failed_with(&["3 rows", "0 messages", "--merge"]);
+    primer_with(&["restore", "--data", &data, "-"], &dump).failed_with(&["3 device rows", "0 messages", "--merge"]);
     primer_with(&["restore", "--merge", "--data", &data, "-"], &dump).good();
     let merged = dump_of(&[replacing, added, kept, other]);
     assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(&merged));
@@ -96,17 +96,17 @@ fn what_is_wrong_with_a_row_is_told_with_its_line() {
     let good = row("t", "k", "dg==");
     let longest = "A".repeat(1_398_100);
     for (lines, texts) in [
-        (vec![good.clone(), good.clone()], ["line 3", "the row \"k\" of the table \"t\"", "once in a table"]),
-        (vec![row(&"t".repeat(256), "k", "")], ["line 2", "256 bytes", "255 bytes at most"]),
-        (vec![row("t\0", "k", "")], ["line 2", "the table \"t\\0\"", "without U+0000"]),
-        (vec![row("t", &"k".repeat(1_025), "")], ["line 2", "a key of 1025 bytes", "1,024 bytes at most"]),
-        (vec![row("t", "k", &format!("{longest}AAA="))], ["line 2", "has 1048577 bytes", "1,048,576 at most"]),
+        (vec![good.clone(), good.clone()], ["line 3", "duplicate row \"k\" in table \"t\"", "unique keys"]),
+        (vec![row(&"t".repeat(256), "k", "")], ["line 2", "256 bytes", "at most 255 bytes"]),
+        (vec![row("t\0", "k", "")], ["line 2", "invalid table name \"t\\0\"", "without U+0000"]),
+        (vec![row("t", &"k".repeat(1_025), "")], ["line 2", "key in table \"t\" is 1025 bytes", "at most 1,024 bytes"]),
+        (vec![row("t", "k", &format!("{longest}AAA="))], ["line 2", "is 1048577 bytes", "at most 1,048,576"]),
     ] {
         refused(&place, &dump_of(&lines), &texts);
     }
     let none = r#""sessions":0,"queues":0,"tables":0,"messages":0"#;
     refused(&place, &made_up(&[&good], none), &["line 3", "missing field `rows`"]);
-    refused(&place, &made_up(&[&good], &format!(r#"{none},"rows":2"#)), &["altered", "1 rows", "says 2"]);
+    refused(&place, &made_up(&[&good], &format!(r#"{none},"rows":2"#)), &["is corrupt", "1 rows", "expected 2"]);
     let largest = dump_of(&[row("t", "k", &format!("{longest}AA=="))]);
     primer_with(&["restore", "--data", &place.arg("target"), "--disk-limit", "40M", "-"], &largest).good();
 }

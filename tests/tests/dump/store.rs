@@ -23,14 +23,14 @@ fn a_flipped_bit_is_found_in_its_file() {
     let found = primer(&["store", "check", "--data", &data]);
     assert_eq!(found.code, Some(1), "{}", found.stderr);
     let says = String::from_utf8(found.stdout).expect("text");
-    assert!(says.contains("0000000001.redb") && says.contains("DAMAGED") && says.contains("row "), "{says}");
+    assert!(says.contains("0000000001.redb") && says.contains("CORRUPT") && says.contains("row "), "{says}");
     let json = primer(&["store", "check", "--json", "--data", &data]).json();
     assert_eq!((&json["sound"], &json["files"][0]["name"]), (&false.into(), &"0000000001.redb".into()));
     assert!(before == files(&place.file("data")), "a check changes nothing");
     // The undamaged data is still dumped, and the exit code reports that the dump is incomplete.
     let dump = primer(&["backup", "--data", &data]);
     assert_eq!(dump.code, Some(2), "{}", dump.stderr);
-    assert!(dump.stderr.contains("damaged"), "{}", dump.stderr);
+    assert!(dump.stderr.contains("store is corrupt"), "{}", dump.stderr);
     let found = content(&dump.stdout).len() - rows(&dump.stdout);
     assert!((500..1_003).contains(&found), "one session and all messages, but for one block: {found}");
     // Without the file that has the salt of the checksums, the damaged row is still named.
@@ -67,7 +67,7 @@ fn a_damaged_page_number_needs_no_huge_memory() {
     limited.args(["-c", "ulimit -d 900000 && exec \"$0\" \"$@\""]).arg(program::command().get_program());
     let output = limited.args(["store", "check", "--data", &data]).output().expect("the program starts");
     let says = String::from_utf8_lossy(&output.stdout);
-    assert!(says.contains("DAMAGED") && says.contains("1002 live messages"), "{output:?}");
+    assert!(says.contains("CORRUPT") && says.contains("1002 live messages"), "{output:?}");
 }
 
 fn find(bytes: &[u8], text: &[u8]) -> Option<usize> {

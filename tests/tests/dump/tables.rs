@@ -154,17 +154,17 @@ fn what_is_wrong_with_a_table_is_told_with_its_line() {
     let longest = "A".repeat(699_052);
     let too_long = format!("{}AA==", &longest[..699_048]); // 524,287 bytes
     for (lines, texts) in [
-        (vec![good.clone(), good.clone()], vec!["line 3", "the table \"t\" was there before", "once in a dump"]),
-        (vec![table("t", &[("k", ""), ("k", "")])], vec!["line 2", "the key \"k\"", "once in a table"]),
-        (vec![table("t", &[("", "")])], vec!["line 2", "a key of 0 bytes", "1 to 1,024 bytes"]),
-        (vec![table("t", &[(&long, "")])], vec!["line 2", "a key of 1025 bytes", "1 to 1,024 bytes"]),
-        (vec![table("t", &[("k", &longest)])], vec!["line 2", "\"k\"", "has 524289 bytes", "524,288 at most"]),
-        (vec![table(&"t".repeat(256), &[])], vec!["line 2", "256 bytes", "255 bytes at most"]),
-        (vec![table("t", &[("k", "?")])], vec!["line 2", "no base64"]),
-        (vec![good.replace("dg==", "dg=")], vec!["line 2", "no base64"]),
+        (vec![good.clone(), good.clone()], vec!["line 3", "duplicate table \"t\"", "unique"]),
+        (vec![table("t", &[("k", ""), ("k", "")])], vec!["line 2", "duplicate key \"k\"", "unique keys"]),
+        (vec![table("t", &[("", "")])], vec!["line 2", "key in table \"t\" is 0 bytes", "1 to 1,024 bytes"]),
+        (vec![table("t", &[(&long, "")])], vec!["line 2", "key in table \"t\" is 1025 bytes", "1 to 1,024 bytes"]),
+        (vec![table("t", &[("k", &longest)])], vec!["line 2", "\"k\"", "is 524289 bytes", "at most 524,288"]),
+        (vec![table(&"t".repeat(256), &[])], vec!["line 2", "256 bytes", "at most 255 bytes"]),
+        (vec![table("t", &[("k", "?")])], vec!["line 2", "invalid base64"]),
+        (vec![good.replace("dg==", "dg=")], vec!["line 2", "invalid base64"]),
         (vec![good.replace("\"key\"", "\"color\":1,\"key\"")], vec!["line 2", "unknown field `color`"]),
         (vec![good.replace("\"name\"", "\"color\":1,\"name\"")], vec!["line 2", "unknown field `color`"]),
-        (vec![good.replace("\"value\":\"dg==\"", "\"value\":7")], vec!["line 2", "a text in base64"]),
+        (vec![good.replace("\"value\":\"dg==\"", "\"value\":7")], vec!["line 2", "a base64 string"]),
         (vec![good.replace(",\"value\":\"dg==\"", "")], vec!["line 2", "missing field `value`"]),
         (vec![r#"{"table":{"name":"t"}}"#.to_owned()], vec!["line 2", "missing field `entries`"]),
     ] {
@@ -173,10 +173,10 @@ fn what_is_wrong_with_a_table_is_told_with_its_line() {
     }
     let keys: Vec<String> = (0..17).map(|n| n.to_string()).collect();
     let many: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, &*too_long)).collect();
-    let texts = ["line 2", "the table \"t\" has 8912903 bytes", "8,388,608 at most"];
+    let texts = ["line 2", "table \"t\" is too large (8912903 bytes)", "at most 8,388,608"];
     refused(&place, &made_up(&[&table("t", &many)], NOTHING_ELSE), &texts);
     let none = r#""sessions":0,"queues":0,"messages":0"#;
-    refused(&place, &made_up(&[&good], &NOTHING_ELSE.replace('1', "2")), &["altered", "1 tables", "says 2"]);
+    refused(&place, &made_up(&[&good], &NOTHING_ELSE.replace('1', "2")), &["is corrupt", "1 tables", "expected 2"]);
     refused(&place, &made_up(&[&good], none), &["line 3", "missing field `tables`"]);
 }
 

@@ -61,7 +61,7 @@ fn a_bad_page_under_a_running_broker_costs_its_jobs_and_raises_an_alarm() {
     let numbers = take_jobs(&broker);
     let lost = JOBS - numbers.len();
     assert!(numbers.is_sorted() && (1..=4).contains(&lost), "{lost} are lost");
-    let _line = broker.wait_for_line(&format!("messages lost: {lost} of the queue jobs"));
+    let _line = broker.wait_for_line(&format!("messages lost: {lost} from queue \"jobs\""));
     eventually("the damaged file is gone", || !broker.dir().join(FIRST_SEGMENT).exists());
 }
 
@@ -77,7 +77,7 @@ fn with_a_second_node_a_bad_page_costs_nothing_and_the_copy_is_repaired() {
     zero_pages_with(&first.dir().join(FIRST_SEGMENT), "<1000>");
     let file = first.dir().join("backup").display().to_string();
     primer(first, &["backup", &file]);
-    let _line = first.wait_for_line("lost at this node, unless others have copies");
+    let _line = first.wait_for_line("lost on this node (other nodes may have copies)");
 
     eventually("the queue is whole", || queue_info(first, "jobs")["messages"] == JOBS);
     await_ready(second);
@@ -108,5 +108,5 @@ fn a_bad_page_with_definitions_costs_no_queue_and_no_session() {
     let left = queue_info(&broker, "the-queue")["messages"].as_u64().expect("the queue");
     assert!((388..400).contains(&left), "{left} are left");
     assert_eq!(fetch(broker.addr(), Version::V5, "the-sleeper", left as usize).len() as u64, left);
-    let _line = broker.wait_for_line(&format!("messages lost: {} of the queue the-queue", 400 - left));
+    let _line = broker.wait_for_line(&format!("messages lost: {} from queue \"the-queue\"", 400 - left));
 }

@@ -23,10 +23,10 @@ fn refusal(dir: &Path) -> String {
     let Output { status, stderr, .. } = wait_bounded(child);
     let text = String::from_utf8_lossy(&stderr).into_owned();
     assert_eq!(status.code(), Some(1), "{text}");
-    let lines: Vec<&str> = text.lines().filter(|line| line.starts_with("primer: ")).collect();
+    let lines: Vec<&str> = text.lines().filter(|line| line.starts_with("error: ")).collect();
     assert!(lines.len() == 1 && !text.contains("panicked"), "one clear sentence: {text}");
     assert!(lines[0].contains(&*dir.to_string_lossy()), "which names the directory: {text}");
-    lines[0].to_owned()
+    text[text.find(lines[0]).expect("the error")..].to_owned()
 }
 
 /// Waits until the program exits. Kills the program and panics if it serves instead.
@@ -118,9 +118,10 @@ fn what_it_holds_is_for_its_owner_alone() {
 
 #[test]
 fn an_impossible_limit_is_refused() {
-    for (args, word) in
-        [(["--data", "x", "--disk-limit", "1M"], "too little"), (["--disk-limit", "1G", "-p", "1"], "--data")]
-    {
+    for (args, word) in [
+        (["--data", "x", "--disk-limit", "1M"], "must be a size of at least"),
+        (["--disk-limit", "1G", "-p", "1"], "--data"),
+    ] {
         let output = program::command().arg("serve").args(args).output().expect("the program starts");
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success() && text.contains(word), "{text}");
@@ -148,7 +149,7 @@ fn strange_files_are_set_aside_or_left_alone() {
     }
     broker.start_again();
     assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away", 4)), ["x", "0", "1", "2"]);
-    assert!(broker.stderr().contains("set aside"), "{}", broker.stderr());
+    assert!(broker.stderr().contains("moved the file aside"), "{}", broker.stderr());
     assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());
     assert_eq!(fs::read_to_string(data.join("notes.txt")).expect("the file of somebody else"), "mine");
 }
@@ -200,7 +201,7 @@ fn a_file_that_is_missing_is_told_of() {
     watcher.subscribe("$SYS/broker/store/alarm", 0);
     let alarm = watcher.recv().text();
     assert!(alarm.contains("0000000001.redb is missing"), "{alarm}");
-    assert!(broker.stderr().contains("0000000001.redb is missing"), "{}", broker.stderr());
+    assert!(broker.wait_for_line("store file is missing").contains("0000000001.redb"), "{}", broker.stderr());
     sleeper(broker.addr(), Version::V5, "fresh", "fresh", 1);
     Client::v5(broker.addr(), "publisher").publish("fresh", "goes on", 1);
     bounce(&mut broker, Stop::Kill);

@@ -157,7 +157,7 @@ fn a_qos_2_message_keeps_its_identifier_from_the_first_copy_on() {
 /// The same after a reconnect to the same process: the identifier of a repeated message must be durable as well.
 #[test]
 fn a_qos_2_message_keeps_its_identifier_over_a_reconnect_and_a_kill() {
-    let mut broker = crate::durable::fixture::broker_with(&["--set", "storage.gather=200ms"]);
+    let mut broker = crate::durable::fixture::broker_with(&["--set", "storage.commit_delay=200ms"]);
     for round in 0..5 {
         let mut subscriber = lasting_manual(broker.addr(), Version::V5, "sub");
         subscriber.subscribe("out", 2);

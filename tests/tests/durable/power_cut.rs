@@ -57,7 +57,7 @@ fn check(card: &Mount, acknowledged: [u64; LOADS.len()]) {
         missing.remove(message.text().trim_end());
     }
     let log = broker.stderr();
-    assert!(!log.contains("ERROR") && !log.contains("damaged"), "{log}");
+    assert!(!log.contains("ERROR") && !log.contains("damaged") && !log.contains("corrupt"), "{log}");
 }
 
 #[test]

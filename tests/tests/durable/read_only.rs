@@ -42,7 +42,7 @@ fn assert_serves(broker: &Broker, id: &str, sent: &[String]) {
     assert!(publisher.publish("in", "new", 1) >= 0x80, "a session that lasts cannot have it");
     assert!([0, NOBODY].contains(&publisher.publish("live", "passes", 1)), "nothing of it needs the disk");
     assert_eq!(guest.recv().text(), "passes");
-    let _line = broker.wait_for_line("does not take writes");
+    let _line = broker.wait_for_line("disk is not writable");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_broker_starts_on_a_read_only_disk_and_delivers_what_is_there() {
         broker.start_again();
         assert_serves(&broker, "away-1", &sent);
         assert_serves(&broker, "away-2", &sent);
-        let _line = broker.wait_for_line("the data directory is read-only");
+        let _line = broker.wait_for_line("data directory is read-only");
         end(&mut broker, stop);
         card.remount("rw");
         broker.start_again();

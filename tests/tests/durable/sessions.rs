@@ -195,12 +195,13 @@ fn many_sessions_come_back() {
     }
 }
 
-/// `storage.gather` delays only messages. Clients that connected or subscribed used to wait for the gather window as
-/// well, at least twice.
+/// `storage.commit_delay` delays only messages. Clients that connected or subscribed used to wait for the gather window
+/// as well, at least twice.
 #[test]
 fn who_connects_does_not_wait_for_messages_of_others() {
     let window = Duration::from_secs(10);
-    let broker = crate::durable::fixture::broker_with(&["--set", &format!("storage.gather={}ms", window.as_millis())]);
+    let broker =
+        crate::durable::fixture::broker_with(&["--set", &format!("storage.commit_delay={}ms", window.as_millis())]);
     let begun = std::time::Instant::now();
     let mut client = lasting(broker.addr(), Version::V5, "device");
     client.subscribe("t", 1);

@@ -30,7 +30,7 @@ fn pair(more: &[&str]) -> [Broker; 2] {
     let addresses = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let join = format!("a secret for the tests@{}", addresses.join(","));
     let nodes = addresses.map(|address| broker(&[&["--join", &join, "--cluster-bind", &address], more].concat()));
-    nodes.iter().for_each(|node| drop(node.wait_for_line("Connected to node")));
+    nodes.iter().for_each(|node| drop(node.wait_for_line("connected to peer")));
     nodes
 }
 
@@ -214,7 +214,7 @@ fn a_follower_syncs_the_copy_of_a_subscription_and_of_an_exchange_at_qos_2() {
 /// as long as the patience of the test's client.
 #[test]
 fn gathering_does_not_slow_down_a_pipelined_publisher() {
-    let nodes = pair(&["--set", "storage.gather=10s"]);
+    let nodes = pair(&["--set", "storage.commit_delay=10s"]);
     eventually("the log has two copies", || against(&nodes[0], "log create records").code == Some(0));
     let mut publisher = Client::v5(nodes[0].addr(), "publisher");
     for _ in 0..15 {

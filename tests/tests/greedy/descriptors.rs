@@ -31,7 +31,7 @@ fn nobody_waits_for_a_log_that_nobody_reads() {
     });
     broker.stop();
     let log = reader.join().expect("a reader").expect("the log");
-    assert!(log.contains("New client connected") && log.contains("Stopped;"), "{log}");
+    assert!(log.contains("New client connected") && log.contains("broker stopped"), "{log}");
 }
 
 /// Connections without a CONNECT took every file descriptor of the process. The store could not open its next file, and

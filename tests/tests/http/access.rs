@@ -135,7 +135,7 @@ fn a_user_needs_a_role_and_loses_the_session_with_a_reload() {
     assert!(live.by_ref().lines().take(30).any(|line| line.expect("a line") == "event: figures"));
     // The role stays, and a broker without users takes any password.
     let _path = write(broker.dir(), "primer.toml", &USERS.replace("users =", "#"));
-    broker.hang_up_and_wait("Reloaded");
+    broker.hang_up_and_wait("reloaded configuration");
     assert!(live.lines().take(100).count() < 100);
     alice.expect("GET me", 401, &["BAD_TOKEN"]);
     stranger.expect(&login("alice", "a"), 401, &[]);
@@ -144,7 +144,7 @@ fn a_user_needs_a_role_and_loses_the_session_with_a_reload() {
 #[test]
 fn keys_come_from_a_file_or_a_command() {
     let mut broker = configured(
-        "[storage]\ndirectory = 'data'\n[http]\nkeys_file = 'keys'\nopen_metrics = false",
+        "[storage]\ndirectory = 'data'\n[http]\nkeys_file = 'keys'\npublic_metrics = false",
         &[("keys", "# EMQX\nall:s1\n\nlook:s2:viewer\n")],
     );
     let stranger = Http::of(&broker);
@@ -164,7 +164,7 @@ fn keys_come_from_a_file_or_a_command() {
     against(&broker, "key rm made").printed(0, &[]);
     http.expect("GET me", 401, &[]);
     let _path = write(broker.dir(), "keys", "all:s1\nlook:s2:boss");
-    broker.hang_up_and_wait("keys: line 2: the role");
+    broker.hang_up_and_wait("line 2: role must be");
     assert!(!broker.stderr().contains(&made[5..]));
 }
 
@@ -199,8 +199,8 @@ fn a_ban_ends_the_sign_ins_of_a_user_and_the_audit_trail_has_all_of_it() {
     stranger.expect(&login("alice", "a"), 401, &[]);
     let entries = administrator.expect("GET audit?user=alice", 200, &[]).json()["data"].take();
     let whats: Vec<_> = entries.as_array().expect("a list").iter().map(|entry| &entry["what"]).collect();
-    let refused = "GET /audit needs the role administrator";
-    assert_eq!(whats, ["sign-in over HTTP", "POST /banned http_api", refused, "with a password"]);
+    let refused = "GET /audit requires the administrator role";
+    assert_eq!(whats, ["HTTP sign-in failed", "POST /banned http_api", refused, "signed in with a password"]);
     administrator.expect("GET audit?kind=change", 200, &["POST /banned alice"]);
     stranger.with("Authorization: Basic b2xkOnNlY3JldA==").expect("GET me", 401, &[]); // old:secret
     administrator.expect("GET audit?user=old", 200, &["unknown or deleted API key"]);

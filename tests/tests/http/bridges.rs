@@ -21,7 +21,7 @@ fn a_backlog_is_shown_and_drains_after_resume() {
     let out = json!([{"topic": "t/#", "to": "site/#"}]);
     create(&http, "office", &json!({"address": format!("mqtt://{}", remote.addr()), "out": out}));
     http.await_words("bridges", &[r#""status":"connected""#]);
-    http.expect("POST bridges/office/test", 200, &[r#""is_fine":true"#, "the bridge is connected"]);
+    http.expect("POST bridges/office/test", 200, &[r#""is_fine":true"#, "bridge is already connected"]);
 
     http.expect("POST bridges/office/pause", 204, &[]);
     http.await_words("bridges", &[r#""status":"stopped""#, r#""state":"paused""#]);
@@ -43,7 +43,7 @@ fn a_backlog_is_shown_and_drains_after_resume() {
     http.expect("DELETE bridges/office", 204, &[]);
     for request in ["GET bridges/office", "DELETE bridges/office", "PUT bridges/office {}", "POST bridges/office/test"]
     {
-        http.expect(request, 404, &["NOT_FOUND", "there is no bridge"]);
+        http.expect(request, 404, &["NOT_FOUND", r#"bridge \"office\" not found"#]);
     }
 }
 
@@ -52,7 +52,7 @@ fn a_backlog_is_shown_and_drains_after_resume() {
 fn a_missing_remote_and_a_full_outbox_raise_alarms() {
     let (broker, http) = start();
     let alarm = |name: &str, value: u64| format!("primer_alarm{{name=\"bridge_{name}\"}} {value}\n");
-    http.await_words("/metrics", &[&alarm("refused", 0), &alarm("ring", 0), &alarm("down", 0), &alarm("full", 0)]);
+    http.await_words("/metrics", &[&alarm("refused", 0), &alarm("loop", 0), &alarm("down", 0), &alarm("full", 0)]);
     bridge_to_nowhere(&http);
     http.expect(r#"PUT bridges/x {"max_messages":10}"#, 200, &[r#""max_messages":10"#]);
     http.expect(r#"PUT bridges/x {"rate":"fast"}"#, 400, &["rate: "]);
@@ -63,7 +63,7 @@ fn a_missing_remote_and_a_full_outbox_raise_alarms() {
     for _ in 0..50 {
         client.publish("x", "", 1);
     }
-    http.await_words("alarms", &["the bridge x has had no connection", "the outbox of the bridge x is full"]);
+    http.await_words("alarms", &[r#"bridge \"x\" has been disconnected"#, r#"outbox of bridge \"x\" is full"#]);
     http.await_words("/metrics", &[&alarm("full", 1), "primer_bridge_full_seconds{bridge=\"x\"} 0"]);
     let metrics = &http.get("bridges/x/metrics")["metrics"];
     assert_eq!(metrics["queuing"].as_u64().zip(metrics["dropped"].as_u64()).map(|(kept, lost)| kept + lost), Some(50));
@@ -96,5 +96,5 @@ fn no_answer_has_a_secret_of_a_bridge() {
     }
     answers.push(broker.stderr());
     assert_eq!(answers.iter().find(|answer| answer.contains("hush")), None);
-    http.expect("DELETE bridges/file", 400, &["is in the configuration"]);
+    http.expect("DELETE bridges/file", 400, &["is defined in the configuration file"]);
 }

@@ -79,7 +79,11 @@ fn a_subscription_from_outside_has_the_limits_of_the_client() {
     let http = Http::as_role(&broker, "operator");
     let _client = resume(&broker, "c");
     for filter in ["b", "a/#/b", "$share/g", "$browse/q", &"a/".repeat(300)] {
-        http.expect(&format!(r#"POST clients/c/subscribe {{"topic":"{filter}"}}"#), 400, &["the filter"]);
+        http.expect(
+            &format!(r#"POST clients/c/subscribe {{"topic":"{filter}"}}"#),
+            400,
+            &["cannot change subscription"],
+        );
     }
     assert_eq!(http.get("clients/c")["subscriptions_cnt"], 0);
 }

@@ -32,7 +32,7 @@ fn a_device_is_added_found_changed_banned_and_removed() {
     let (broker, [http, operator, viewer]) = start("");
     let added = http.expect(r#"POST devices {"ids":["a/1","a/2","b"],"groups":["pumps"]}"#, 201, &[]).json();
     let old = &added["devices"][0]["secret"];
-    http.expect(r#"POST devices {"ids":["b"]}"#, 400, &["exists already"]);
+    http.expect(r#"POST devices {"ids":["b"]}"#, 400, &["already exists"]);
     http.expect(r#"PUT devices/b {"groups":[],"tags":{"floor":"2"}}"#, 200, &[r#""secret":null"#]);
     let _device = sign_in(&broker, "a/1", old).expect("a login");
     let _guest = Client::v5(broker.addr(), "guest");
@@ -62,7 +62,7 @@ fn a_device_is_added_found_changed_banned_and_removed() {
 
     http.expect("DELETE devices/b", 204, &[]);
     for request in ["GET devices/b", "DELETE devices/b", "PUT devices/b {}", "POST devices/b/approve"] {
-        http.expect(request, 404, &["NOT_FOUND", "there is no device"]);
+        http.expect(request, 404, &["NOT_FOUND", r#"device \"b\" not found"#]);
     }
     let changes = ["POST /devices a/1, a/2, b", "PUT /devices/a/1 new secret", "DELETE /devices/b"];
     let said = [viewer.expect("GET incidents", 200, &changes).body, viewer.get("devices").to_string(), broker.stderr()];
@@ -84,11 +84,11 @@ fn a_claim_brings_a_device_that_an_operator_approves() {
     assert!(ask().contains("FAILURE"));
     assert_eq!(ids(&viewer, "pending=true"), "p-1");
     operator.expect("POST devices/p-1/approve", 204, &[]);
-    operator.expect("POST devices/p-1/approve", 400, &["does not wait"]);
+    operator.expect("POST devices/p-1/approve", 400, &["is not pending approval"]);
     assert!(ask().contains("SUCCESS"));
     viewer.expect("GET claims", 200, &[r#""used":1"#, r#""secret":null"#]);
     http.expect("DELETE claims/k", 204, &[]);
-    http.expect("DELETE claims/k", 404, &["there is no claim"]);
+    http.expect("DELETE claims/k", 404, &[r#"claim \"k\" not found"#]);
     viewer.expect("GET incidents", 200, &["POST /claims k", "POST /devices/p-1/approve", "DELETE /claims/k"]);
 }
 
@@ -133,6 +133,6 @@ fn a_broker_without_a_registry_says_so() {
     let broker = configured("[devices]\nregistry = false", &[]);
     let http = Http::as_role(&broker, "administrator");
     for request in ["GET devices", "GET devices_count", "DELETE devices/a", "GET claims", "GET /things/a/shadow"] {
-        http.expect(request, 404, &["NOT_FOUND", "set devices.registry = true"]);
+        http.expect(request, 404, &["NOT_FOUND", "set `devices.registry = true`"]);
     }
 }

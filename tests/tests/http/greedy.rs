@@ -69,7 +69,7 @@ fn of_10_000_guesses_few_are_answered() {
     }
     println!("{answered} answered");
     assert!(answered < 50, "{answered}");
-    let _slowed = broker.wait_for_line("ms: wrong passwords before");
+    let _slowed = broker.wait_for_line("delaying login after failed attempts");
     http.expect(&login("right"), 200, &[]);
 }
 
@@ -132,7 +132,7 @@ fn unfinished_publishes_leave_room_for_other_requests() {
     let _stuck: Vec<_> = (0..70).map(|_| http.with("Content-Length: 9999\r\n").open("POST publish")).collect();
     eventually("publishes are refused", || http.send("POST publish {}").status == 429);
     http.expect(r#"PUT log {"level":"warn"}"#, 200, &[]);
-    http.with("Content-Length: 9999\r\n").expect("PUT log", 400, &["did not arrive"]);
+    http.with("Content-Length: 9999\r\n").expect("PUT log", 400, &["waiting for the request body"]);
 }
 
 /// Regression: a page had 130 MB, and the client could not be banned.

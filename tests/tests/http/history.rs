@@ -69,8 +69,8 @@ fn charts_alarms_and_incidents_survive_a_stop_to_the_last_second() {
     broker.start_again();
     let http = http.to(&broker);
     http.expect("GET incidents?client=valve", 200, &["ending"]);
-    http.expect("GET why?client=valve", 200, &["its last connection ended"]);
-    http.expect("GET alarms?activated=false", 200, &["pump has disconnected 10 times"]);
+    http.expect("GET why?client=valve", 200, &["last connection closed"]);
+    http.expect("GET alarms?activated=false", 200, &[r#"\"pump\" disconnected 10 times"#]);
     assert!(!http.send("GET alarms").body.contains("reconnects"), "old incidents raise no alarm");
     await_sum(&http, "charts/queue/jobs", "/counts/in", 12);
     await_sum(&http, "charts/rule/copy?latest=86400", "/counts/calls", 12);
@@ -123,7 +123,7 @@ fn a_file_with_a_torn_end_is_read_and_replaced_by_the_next_save() {
     let torn = [fs::read(file(&broker)).expect("the history"), b"\x40a torn record".to_vec()].concat();
     fs::write(file(&broker), torn).expect("the history");
     broker.start_again();
-    let _warning = broker.wait_for_line("the end is damaged");
+    let _warning = broker.wait_for_line("file is truncated or corrupt");
     publish(&broker, "second", "$queue/jobs", 4);
     leap(&folder, &http.to(&broker), 0);
     broker.restart();

@@ -7,7 +7,7 @@ use crate::http::fixture::{apply, fill, resume, start};
 
 #[test]
 fn the_answer_to_a_publish_is_a_proof() {
-    let mut broker = Broker::with_args(&["--data", "data", "--set", "storage.gather=500ms"]);
+    let mut broker = Broker::with_args(&["--data", "data", "--set", "storage.commit_delay=500ms"]);
     let http = Http::as_role(&broker, "publisher");
     let mut client = resume(&broker, "c");
     client.subscribe("t", 2);
@@ -76,7 +76,7 @@ fn queues_and_rules_are_managed() {
     for (request, status, word) in [
         ("GET queues/x/messages?from=newest", 200, "secret"),
         (r#"PUT queues/x {"max_messages":7}"#, 200, r#""max_messages":7"#),
-        (r#"PUT queues/x {"size":7}"#, 400, "`size`: there is no such setting"),
+        (r#"PUT queues/x {"size":7}"#, 400, "`size`: unknown setting"),
         ("POST queues/x/pause", 204, ""),
         ("GET queues", 200, r#""is_paused":true"#),
         ("POST queues/x/resume", 204, ""),
@@ -92,7 +92,7 @@ fn queues_and_rules_are_managed() {
         ("GET rules/x/history", 200, "secret"),
         ("GET rules/x/trace?seconds=1", 200, "calls"),
         ("GET rules/y/history", 404, ""),
-        (&dry_run, 200, r#"{"name":"go to $queue/x","before":1,"after":0}"#),
+        (&dry_run, 200, r#"{"name":"Output to $queue/x","before":1,"after":0}"#),
         (r#"PUT scripts/x?check {"text":"rule("}"#, 400, "x.rhai:1"),
         (r#"PUT scripts/x?check {"text":""}"#, 200, ""),
         ("GET scripts/x/versions", 200, r#""active":1"#),
@@ -113,14 +113,14 @@ fn alarms_begin_and_end() {
     apply(&http, r#"rule("x", "x", #{ stage: "ingress" }, |msg| { loop {} });"#);
     http.expect(r#"POST queues {"name":"q","definition":{"max_messages":1}}"#, 201, &[]);
     client.publish("$queue/q", "x", 1);
-    http.await_words("alarms", &["the queue q is full"]);
+    http.await_words("alarms", &[r#"queue \"q\" is full"#]);
     http.expect("POST queues/q/purge", 200, &[]);
     http.await_words("alarms?activated=false", &["queue_full", "deactivate_at"]);
     assert!((0..1_000).any(|_| {
         client.publish("x", "", 1);
         http.get("rules/x")["is_resting"] == true
     }));
-    http.await_words("overview", &["rule_rests"]);
+    http.await_words("overview", &["rule_suspended"]);
 }
 
 #[test]
@@ -131,6 +131,28 @@ fn a_sample_has_the_answer_that_its_publisher_got() {
     let _sampling = http.get("overview");
     assert_eq!(["first", "second"].map(|text| client.publish("$queue/q", text, 1)), [0, 0x97]);
     http.await_words("overview", &[r#""refusal":"queue_full""#, r#""refusal":null"#]);
+}
+
+/// Regression: records on their way to a log's files counted as growth that would fill the disk.
+#[test]
+#[ignore = "slow"]
+fn disk_forecast_ignores_logs_but_not_queues() {
+    let (broker, http) = start();
+    http.expect(r#"POST logs {"name":"l","definition":{"bind":["plant/#"],"max_bytes":16777216}}"#, 201, &[]);
+    let mut client = Client::v5(broker.addr(), "c");
+    // A forecast needs samples that are at least five seconds apart.
+    let mut forecast_after_publishing_to = |topic: &str| {
+        for _ in 0..80 {
+            assert!(client.publish(topic, "x".repeat(1_000), 1) < 0x80);
+            std::thread::sleep(std::time::Duration::from_millis(100));
+        }
+        http.get("overview")["store"]["full_in_ms"].as_u64()
+    };
+    // The 10 kB a second would fill the disk within days. The store's own bookkeeping grows a little too.
+    let month_ms = 30 * 24 * 3_600_000;
+    assert!(forecast_after_publishing_to("plant/1").is_none_or(|full_in_ms| full_in_ms > month_ms));
+    assert_eq!(http.get("logs/l")["messages"], 80);
+    assert!(forecast_after_publishing_to("$queue/q").is_some_and(|full_in_ms| full_in_ms < month_ms));
 }
 
 /// Regression: a scrape just after a census saw no growth, and ended the alarm.
@@ -147,5 +169,5 @@ fn the_alarm_of_a_slowly_growing_queue_stays() {
         assert_eq!(http.get("alarms?activated=false")["data"], json!([]));
         std::thread::sleep(primer_harness::SILENCE);
     }
-    http.await_words("alarms", &["queue_fills"]);
+    http.await_words("alarms", &["queue_filling"]);
 }

@@ -24,8 +24,9 @@ fn a_taken_port_is_a_warning_by_default_and_a_fault_if_configured() {
     Client::v5(broker.addr(), "x").ping();
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     ran::run(&["serve", "-p", "0", "--http-bind", &taken.local_addr().expect("an address").to_string()], b"")
-        .failed(1, &["for HTTP", "in use"]);
-    against(&Broker::with_args(&["--no-http"]), "dashboard").failed(1, &["without HTTP"]);
+        .failed(1, &["HTTP listener", "in use"]);
+    against(&Broker::with_args(&["--no-http"]), "dashboard")
+        .failed(1, &["without support for managing the HTTP server"]);
 }
 
 #[test]
@@ -53,7 +54,7 @@ fn https_takes_a_new_certificate_while_running() {
             .expect("curl")
     };
     assert!(!fetch().status.success());
-    against(&broker, "top --once").printed(0, &["the certificate of http has expired"]);
+    against(&broker, "top --once").printed(0, &["listener http: certificate", "has expired"]);
     let new = authority.server(&["127.0.0.1"]);
     let _paths = [("c", new.certificate_pem), ("k", new.key_pem)].map(|(name, text)| write(broker.dir(), name, &text));
     eventually("the new certificate is served", || String::from_utf8_lossy(&fetch().stdout).contains("; Secure"));
@@ -77,7 +78,7 @@ fn a_full_or_stopping_broker_is_live_and_not_ready() {
     stuck.publish("t", "x", 1);
     let request = format!(r#"POST publish {{"topic":"$queue/q","qos":1,"payload":"{}"}}"#, "x".repeat(200_000));
     assert!((0..500).any(|_| http.send(&request).status == 503));
-    http.await_words("alarms", &["share of the disk"]);
+    http.await_words("alarms", &["have used up their disk space"]);
     assert!((0..500).any(|_| http.send(&request.replace("$queue/q", "t")).status == 503));
     http.await_words("/readyz?verbose", &["[+]listeners ok", "[-]store failed"]);
     http.await_words("alarms", &[r#""name":"store""#]);
@@ -113,6 +114,6 @@ fn a_log_level_goes_back_by_itself() {
         assert!(is_debug(&format!("mark{at}")));
     }
     against(&broker, "log-level debug --for 1").printed(0, &[]);
-    let _back = broker.wait_for_line("level is info again");
+    let _back = broker.wait_for_line("restored configured log level filter=\"info\"");
     assert!(!is_debug("last-mark"));
 }

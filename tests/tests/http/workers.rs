@@ -50,8 +50,8 @@ fn a_worker_pulls_from_a_queue_or_a_log_and_gives_the_four_answers() {
         let dead = if kind == "log" { "$dead%2F$log%2Fx" } else { "$dead%2Fx" };
         http.await_words(&format!("queues/{dead}/messages"), &["no such pump"]);
     }
-    http.expect("POST logs/none/pull", 404, &["there is no log"]);
-    http.expect(r#"POST queues/x/pull {"max": 0}"#, 400, &["1 to 1000"]);
+    http.expect("POST logs/none/pull", 404, &[r#"log \"none\" not found"#]);
+    http.expect(r#"POST queues/x/pull {"max": 0}"#, 400, &["between 1 and 1000"]);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_log_is_read_by_topic_and_exported() {
     let csv = http.expect("GET logs/l/csv", 200, &["text/csv", "offset,time,topic,c,d,payload\n", ",p/7,2,x,\n"]);
     assert_eq!(csv.body.lines().count(), 4);
     assert_eq!(http.expect("GET logs/l/csv?from=last&topic=p/8", 200, &[",p/8,3,\n"]).body.lines().count(), 2);
-    http.expect("GET logs/l/csv?topic=%23/a", 400, &["no topic filter"]);
+    http.expect("GET logs/l/csv?topic=%23/a", 400, &["invalid topic filter"]);
 }
 
 /// Regression: a worker needed the role that can purge every queue.
@@ -84,6 +84,6 @@ fn a_worker_can_only_work() {
     answer(&worker, &pull(&worker, "queues/jobs", "{}")[0], "ack", 204);
     worker.expect("POST queues/jobs/purge", 403, &[]);
     worker.expect("POST queues/bridge%2Fup/pull", 403, &[]);
-    worker.expect(r#"POST queues/jobs/pull {"group":"rule.r"}"#, 400, &["belong to rules"]);
+    worker.expect(r#"POST queues/jobs/pull {"group":"rule.r"}"#, 400, &["reserved for rules"]);
     publisher.expect(r#"POST publish {"topic":"$queue/bridge/up","payload":"a"}"#, 400, &["135"]);
 }

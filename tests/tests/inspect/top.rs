@@ -46,5 +46,5 @@ fn keys_at_a_terminal_disconnect_a_client() {
     keys.write_all(b"2351s\x1b[Bt kyq").unwrap();
     assert_eq!(client.expect_closed(), Some(0x98));
     ran::end(top).printed(0, &["UNACKED"]);
-    primer(&broker, "why plc").printed(1, &["is not connected"]);
+    primer(&broker, "why plc").printed(1, &["not connected"]);
 }

@@ -2,9 +2,12 @@
 
 use std::io::{BufRead, BufReader};
 
-use primer_harness::{Broker, Client, ran};
+use primer_harness::{
+    Broker, Client, Version, ran,
+    wire::{Will, connect},
+};
 
-use crate::inspect::fixture::primer;
+use crate::inspect::fixture::{primer, with_acl};
 
 /// Returns the lines of a command while a client connects and gets a message.
 fn lines(command: &[&str]) -> String {
@@ -32,6 +35,25 @@ fn a_trace_shows_packets_without_passwords_and_control_characters() {
 fn a_message_is_followed_from_its_publisher() {
     let text = lines(&["why", "panel", "a", "--follow"]);
     assert!(text.contains("published by plc") && text.contains("PUBLISH") && !text.contains("SUBACK"), "{text}");
+}
+
+#[test]
+fn trace_and_log_name_denied_will_topic() {
+    const WHY: &str = r#"not authorized to publish to will topic "plug/1/lwt""#;
+    let broker = with_acl("topic readwrite $CONTROL/#\n");
+    let mut child = ran::start(&["trace", "plug", "--for", "30", "-p", &broker.port().to_string()]);
+    let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    lines.find(|line| line.contains("tracing plug")).expect("the trace begins");
+    let plug = connect(Version::V311, "plug").will(Will::new("plug/1/lwt", b"offline"));
+    assert!(Client::try_open(broker.addr(), &plug).is_err());
+    let traced = lines.find(|line| line.contains("rejected (plug)"));
+    child.kill().and_then(|()| child.wait()).expect("the child exists");
+    assert!(traced.as_ref().is_some_and(|line| line.contains(WHY)), "{traced:?}");
+
+    let denied = broker.wait_for_line("denied: not authorized");
+    assert!(denied.contains(WHY), "{denied}");
+    let in_span = broker.wait_for_line(r#"client="plug"}: not authorized to publish to will topic"#);
+    assert!(in_span.contains("connection{peer=127.0.0.1:") && in_span.contains(r#"topic="plug/1/lwt""#), "{in_span}");
 }
 
 #[test]

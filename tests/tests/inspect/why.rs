@@ -1,6 +1,9 @@
 //! Each cause of a missing message is named.
 
-use primer_harness::{Broker, Client};
+use primer_harness::{
+    Broker, Client,
+    wire::{self, Version, Will},
+};
 
 use crate::inspect::fixture::{primer, subscriber, with_acl, with_files};
 
@@ -8,17 +11,17 @@ use crate::inspect::fixture::{primer, subscriber, with_acl, with_files};
 fn slips_in_identifiers_and_filters() {
     let broker = Broker::start();
     let _client = subscriber(&broker, "panel", "plant/+/Temp");
-    primer(&broker, "why panel plant/7/Temp").printed(0, &["panel would get plant/7/Temp"]);
-    primer(&broker, "why panel plant/7/temp").printed(1, &["no subscription", "near misses: \"plant/+/Temp\""]);
-    primer(&broker, "why Panel").printed(1, &["similar identifiers: panel"]);
-    primer(&broker, "why panel plant/#").failed(1, &["the topic of one message"]);
+    primer(&broker, "why panel plant/7/Temp").printed(0, &["panel on plant/7/Temp: no problems found"]);
+    primer(&broker, "why panel plant/7/temp").printed(1, &["no subscription", "similar filters: \"plant/+/Temp\""]);
+    primer(&broker, "why Panel").printed(1, &["similar client IDs: panel"]);
+    primer(&broker, "why panel plant/#").failed(1, &["invalid topic", "hint: specify the topic of a single message"]);
 }
 
 #[test]
 fn denials_with_their_lines() {
     let broker = with_acl("topic readwrite #\ntopic deny secret\ntopic readwrite $CONTROL/#\ntopic read $SYS/#\n");
     let _clients = [subscriber(&broker, "wide", "#"), subscriber(&broker, "exact", "secret")];
-    primer(&broker, "why wide secret").printed(1, &["may not read", "line 2"]);
+    primer(&broker, "why wide secret").printed(1, &["not authorized to read", "line 2"]);
     primer(&broker, "why exact secret").printed(1, &["line 2"]);
 }
 
@@ -38,7 +41,7 @@ fn a_rule_that_renames() {
     );
     let mut client = subscriber(&broker, "panel", "old");
     client.publish("old", "x", 1);
-    primer(&broker, "why panel old").printed(1, &["a.rhai, line 1", "rename the last such message to new"]);
+    primer(&broker, "why panel old").printed(1, &["a.rhai:1", "redirect the most recent message to \"new\""]);
     primer(&broker, "top rules").printed(0, &["move"]);
 }
 
@@ -58,11 +61,11 @@ fn share_groups_and_paused_queues() {
     let broker = Broker::start();
     let _clients = [("one", "$share/g/a"), ("two", "$share/g/a"), ("worker", "$queue/jobs")]
         .map(|(id, filter)| subscriber(&broker, id, filter));
-    primer(&broker, "why one a").printed(0, &["can miss", "shares the messages with two"]);
+    primer(&broker, "why one a").printed(0, &["see the notes", "messages are shared with two"]);
     for command in ["queue create jobs", "queue pause jobs"] {
         primer(&broker, command).printed(0, &[]);
     }
-    primer(&broker, "why worker $queue/jobs").printed(1, &["jobs is paused"]);
+    primer(&broker, "why worker $queue/jobs").printed(1, &["queue \"jobs\" is paused"]);
 }
 
 #[test]
@@ -73,7 +76,7 @@ fn a_worker_that_does_not_answer() {
         primer(&broker, "queue put jobs -m job").printed(0, &[]);
     }
     worker.recv();
-    primer(&broker, "why worker $queue/jobs").printed(0, &["only after it has answered a message; 2 wait"]);
+    primer(&broker, "why worker $queue/jobs").printed(0, &["prefetch limit reached; 2 waiting"]);
 }
 
 #[test]
@@ -85,5 +88,114 @@ fn a_client_that_does_not_acknowledge() {
         publisher.publish("a", "x", 1);
     }
     assert_eq!(primer(&broker, "top --sort wait --json").json()["clients"][0]["waiting"], 4);
-    assert!(primer(&broker, "why stuck a").stdout.contains("has not acknowledged 2 messages"));
+    assert!(primer(&broker, "why stuck a").stdout.contains("Receive Maximum reached: 2 unacknowledged"));
+}
+
+/// Lets everyone use `tele/#`, and lets the tests run commands.
+const TELEMETRY_ACL: &str = "pattern readwrite tele/#\ntopic readwrite $CONTROL/#\ntopic read $SYS/#\n";
+
+fn alarms(broker: &Broker) -> Vec<String> {
+    let overview = primer(broker, "top --json").json();
+    overview["alarms"].as_array().unwrap().iter().map(|alarm| alarm["text"].as_str().unwrap().to_owned()).collect()
+}
+
+/// Regression: every reading was rejected, and `why` reported that the plug would get messages.
+#[test]
+fn why_reports_rejected_publishes_by_client_id_or_user() {
+    let broker = with_acl(TELEMETRY_ACL);
+    let mut healthy = Client::v5_with(broker.addr(), "DVES_2", |connect| connect.user("plug"));
+    healthy.publish("tele/2", "1", 1);
+    let mut plug = Client::v5_with(broker.addr(), "DVES_1", |connect| connect.user("plug"));
+    plug.subscribe("tele/cmnd", 1);
+    assert_eq!(plug.publish("tasmota/power", "1", 1), 0x87);
+
+    for name in ["DVES_1", "plug", "DVES_1 tasmota/power"] {
+        primer(&broker, &format!("why {name}")).printed(1, &["DVES_1", "publish to \"tasmota/power\" was rejected"]);
+    }
+    primer(&broker, "why DVES_2").printed(0, &["no problems found", "published 1 message"]);
+}
+
+/// An MQTT 3.1.1 client is disconnected when a publish is denied.
+#[test]
+fn why_reports_rejected_publish_after_disconnect() {
+    let broker = with_acl(TELEMETRY_ACL);
+    let mut plug = Client::v311(broker.addr(), "plug");
+    plug.send(&wire::publish(Version::V311, "tasmota/power", b"1").qos(1, 1).build());
+    plug.expect_closed();
+    primer(&broker, "why plug").printed(1, &["plug: publish to \"tasmota/power\" was rejected"]);
+}
+
+#[test]
+fn why_suggests_similar_filters_and_topics() {
+    let broker = Broker::start();
+    let _panel = subscriber(&broker, "panel", "plant/+/temp");
+    let mut sensor = Client::v5(broker.addr(), "sensor");
+    sensor.publish_retained("plant/7/Temp", "21", 1);
+
+    primer(&broker, "why sensor plant/8/Temp --publish").printed(1, &["bridge matches", "filters: \"plant/+/temp\""]);
+    primer(&broker, "why sensor plant/7/temp --publish").printed(0, &["authorized to publish"]);
+    primer(&broker, "why sensor plant/7/temp").printed(1, &["no subscription matches", "add `--publish`"]);
+    primer(&broker, "why panel plant/7/temp").printed(0, &["similar topics: \"plant/7/Temp\""]);
+}
+
+/// Regression: one alarm listed both clients with the first one's cause, and nothing named the will topic.
+#[test]
+fn alarms_and_why_name_each_rejected_will_topic() {
+    let broker = with_acl(TELEMETRY_ACL);
+    let clients = [("plug", "lwt/plug"), ("lamp", "status/lamp")];
+    for (client, topic) in clients.repeat(3) {
+        let connect = wire::connect(Version::V5, client).will(Will::new(topic, b"offline"));
+        assert!(Client::try_open(broker.addr(), &connect).is_err());
+    }
+
+    let alarms = alarms(&broker);
+    for (client, topic) in clients {
+        let names_own_cause = |text: &String| {
+            text.starts_with(&format!("3 connections rejected from {client} in")) && text.contains(topic)
+        };
+        assert!(alarms.iter().any(names_own_cause), "{alarms:?}");
+        primer(&broker, &format!("why {client}")).printed(1, &[&format!("will topic \"{topic}\"")]);
+    }
+}
+
+#[test]
+fn failing_rule_raises_alarm_without_payload() {
+    let script = r#"rule("parse", "in", #{ stage: "ingress" }, |msg| { throw msg.text; });"#;
+    let broker = with_files(["--rules", "."], &[("a.rhai", script)]);
+    let mut client = Client::v5(broker.addr(), "sensor");
+    for _ in 0..3 {
+        client.publish("in", "secret", 1);
+    }
+    let alarms = alarms(&broker);
+    assert!(alarms.iter().any(|text| text == "rule \"parse\" is failing: its last 3 calls failed"), "{alarms:?}");
+}
+
+/// Regression: only a listener's own certificate raised an alarm.
+#[test]
+fn every_expired_certificate_raises_alarm() {
+    let mut broker = Broker::start();
+    let mut ca = primer_harness::certificates::Authority::new("test");
+    let _files = [
+        ca.server(&["localhost"]).write(broker.dir(), "server"),
+        ca.expired_server(&["other.example"]).write(broker.dir(), "old"),
+    ];
+    let config = "[listeners.tcp.default]\n\
+        [listeners.ssl.safe]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n\
+        cafile = 'old.pem'\ncertificates = [{ certfile = 'old.pem', keyfile = 'old.key' }]\n\
+        [devices]\nca_certfile = 'old.pem'\nca_keyfile = 'old.key'\n\
+        [bridges.up]\naddress = 'mqtts://127.0.0.1:1'\nout = [{ topic = 'a' }]\ncertfile = 'old.pem'\nkeyfile = 'old.key'\n";
+    std::fs::write(broker.dir().join("a.toml"), config).unwrap();
+    broker.add_args(&["--config", "a.toml"]);
+    broker.restart();
+
+    let alarms = alarms(&broker);
+    for file in [
+        "listener ssl:safe: certificate",
+        "listener ssl:safe: CA certificate",
+        "device registry: CA certificate",
+        "bridge \"up\": certificate",
+    ] {
+        let is_reported = alarms.iter().any(|text| text.starts_with(file) && text.ends_with("old.pem has expired"));
+        assert!(is_reported, "{file}: {alarms:?}");
+    }
 }

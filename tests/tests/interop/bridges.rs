@@ -170,7 +170,7 @@ fn a_bridge_works_with_an_acl_file_and_its_state_if_a_rule_allows_it() {
             } else {
                 remote.expect_no_publish_before_ping();
                 let _line = broker
-                    .wait_for_line("Denied the will of gateway0 (q1, r1, '$SYS/broker/connection/gateway0/state')");
+                    .wait_for_line(r#"will message topic="$SYS/broker/connection/gateway0/state" qos=1 retain=true"#);
             }
         }
     }

@@ -56,7 +56,7 @@ fn fill(place: &Place) -> String {
 fn sleeping_devices_get_the_messages_from_before_and_after_the_move() {
     let place = Place::new();
     let data = place.arg("primer-data");
-    let summary = format!("3 sessions with 3 subscriptions and {} waiting messages, and 1 retained", COMMANDS + 2);
+    let summary = format!("3 sessions (3 subscriptions, {} queued messages) and 1 retained", COMMANDS + 2);
     let import = ["import", &fill(&place), "--data", &data];
     ran::run(&import, b"").printed(0, &[&summary]);
     // A second import would replace what has come since the first.
@@ -96,7 +96,7 @@ fn a_damaged_or_unknown_database_changes_nothing() {
     let of_the_future = [&sound[..19], &[0, 0, 0, 99], &sound[23..]].concat();
     let with_zeroed_page = [&sound[..4096], &[0; 4096], &sound[8192..]].concat();
     for (bytes, words) in
-        [(&sound[..sound.len() - 3], "damaged"), (&with_zeroed_page, "damaged"), (&of_the_future, "99")]
+        [(&sound[..sound.len() - 3], "corrupt"), (&with_zeroed_page, "corrupt"), (&of_the_future, "99")]
     {
         import(bytes).failed(1, &["nothing was imported", words]);
         assert!(!data.exists());

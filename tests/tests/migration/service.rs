@@ -45,7 +45,7 @@ fn an_imported_site_is_a_service_s_and_its_operator_s() {
     assert_eq!(made.code, Some(0), "{made:?}");
     let port = place.plain.to_string();
     let refused = ran::run(&["queue", "ls", "-p", &port, "-u", "boiler", "-P", "hot"], b"");
-    refused.failed(1, &["may write to $CONTROL/#", "not authorized"]);
+    refused.failed(1, &["can publish to $CONTROL/#", "not authorized"]);
     let allowed = ran::run(&["queue", "ls", "--unix", &socket], b"");
     assert!(allowed.text().contains("jobs"), "{allowed:?}");
 }

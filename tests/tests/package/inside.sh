@@ -26,7 +26,7 @@ serve() {
     setpriv --reuid=primer --regid=primer --init-groups primer serve --config /etc/primer/primer.toml 2>/run/log &
     broker=$!
     for _ in $(seq 600); do
-        grep -q '(tcp:default), for' /run/log && [ -S /run/primer/primer.sock ] && return
+        grep -q 'MQTT connections listener=tcp:default ' /run/log && [ -S /run/primer/primer.sock ] && return
         sleep 0.05
     done
     cat /run/log

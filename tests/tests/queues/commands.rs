@@ -11,9 +11,9 @@ fn a_queue_is_made_changed_shown_and_ended() {
     let empty = queue(&broker, "ls", &[]);
     assert!(empty.text().contains("primer queue create"), "{empty:?}");
     let made = queue(&broker, "create jobs --max-messages 1000 --ttl 2h --overflow drop_oldest --bind a/+", &[]);
-    assert_eq!(made.text(), "created the queue \"jobs\"\n");
+    assert_eq!(made.text(), "created queue \"jobs\"\n");
     queue(&broker, "create jobs --max-messages 1000 --ttl 2h --overflow drop_oldest --bind a/+", &[]).text();
-    queue(&broker, "create jobs", &[]).failed(1, &["\"jobs\" exists, with another definition"]);
+    queue(&broker, "create jobs", &[]).failed(1, &["\"jobs\" already exists with a different definition"]);
     queue(&broker, "update jobs --ttl never --key property:unit --by-key", &[]).text();
     let info = queue(&broker, "show jobs --json", &[]).json();
     let definition = &info["definition"];
@@ -29,7 +29,7 @@ fn a_queue_is_made_changed_shown_and_ended() {
     let list = queue(&broker, "ls", &[]);
     let list = lines(list.text());
     assert_eq!(list[0], "NAME MESSAGES SIZE OLDEST GROUPS CONSUMERS DEAD STATE");
-    assert!(list[1].starts_with("jobs 1 ") && list[1].ends_with(" 0 0 0 delivers"), "{list:?}");
+    assert!(list[1].starts_with("jobs 1 ") && list[1].ends_with(" 0 0 0 active"), "{list:?}");
     let list = queue(&broker, "list --json", &[]).json();
     assert_eq!((&list["queues"][0]["name"], &list["queues"][0]["messages"]), (&json!("jobs"), &json!(1)));
     let stats = queue(&broker, "stats --json", &[]).json();
@@ -38,7 +38,7 @@ fn a_queue_is_made_changed_shown_and_ended() {
     let other = queue(&broker, "create other --json --sync memory", &[]).json();
     assert_eq!((&other["name"], &other["definition"]["sync"]), (&json!("other"), &json!("memory")));
     assert_eq!(queue(&broker, "rm other --json", &[]).json(), json!({"name": "other", "messages": 0}));
-    assert_eq!(queue(&broker, "rm jobs", &[]).text(), "the queue \"jobs\" is gone, with 1 message\n");
+    assert_eq!(queue(&broker, "rm jobs", &[]).text(), "deleted queue \"jobs\" (1 message)\n");
     assert_eq!(queue(&broker, "ls --json", &[]).json(), json!({"queues": []}));
 }
 
@@ -48,10 +48,10 @@ fn a_paused_queue_gives_nothing_and_a_purged_one_has_nothing() {
     queue(&broker, "put jobs -m one -m two", &[]).text();
     queue(&broker, "pause jobs", &[]).text();
     assert!(queue(&broker, "ls", &[]).text().contains("paused"));
-    queue(&broker, "get jobs --wait 200ms", &[]).failed(1, &["no message came within 200 ms"]);
+    queue(&broker, "get jobs --wait 200ms", &[]).failed(1, &["no message received within 200 ms"]);
     assert_eq!(queue(&broker, "resume jobs --json", &[]).json(), json!({"name": "jobs", "is_paused": false}));
     assert_eq!(queue(&broker, "get jobs", &[]).text(), "one\n");
-    assert_eq!(queue(&broker, "purge jobs", &[]).text(), "1 message taken out of the queue \"jobs\"\n");
+    assert_eq!(queue(&broker, "purge jobs", &[]).text(), "purged 1 message from queue \"jobs\"\n");
     assert_eq!(queue(&broker, "purge jobs --json", &[]).json(), json!({"name": "jobs", "messages": 0}));
 }
 
@@ -59,7 +59,7 @@ fn a_paused_queue_gives_nothing_and_a_purged_one_has_nothing() {
 fn groups_are_shown_and_ended() {
     let broker = Broker::start();
     assert!(queue(&broker, "create jobs", &[]).code == Some(0));
-    assert!(queue(&broker, "group ls jobs", &[]).text().contains("no groups yet"));
+    assert!(queue(&broker, "group ls jobs", &[]).text().contains("no consumer groups"));
     for group in ["audit", "work"] {
         queue(&broker, "get jobs --wait 10ms -g", &[group]).failed(1, &["no message"]);
     }
@@ -70,7 +70,7 @@ fn groups_are_shown_and_ended() {
     assert_eq!(groups[1..], ["audit 1 0 0 0 at least once", "work 0 0 0 0 at least once"]);
     let groups = queue(&broker, "group ls jobs --json", &[]).json();
     assert_eq!(groups["groups"][0]["pending"], 1);
-    queue(&broker, "group rm jobs nobody", &[]).failed(1, &["\"jobs\" has no group \"nobody\""]);
+    queue(&broker, "group rm jobs nobody", &[]).failed(1, &["group \"nobody\" not found in queue \"jobs\""]);
     queue(&broker, "group rm jobs audit", &[]).text();
     assert_eq!(lines(queue(&broker, "group ls jobs", &[]).text()).len(), 2);
 }
@@ -79,29 +79,30 @@ fn groups_are_shown_and_ended() {
 fn what_is_wrong_is_said_with_what_is_allowed() {
     let broker = Broker::start();
     for command in ["show", "rm", "purge", "pause", "resume", "browse", "group ls", "update --ttl 5"] {
-        queue(&broker, &format!("{command} nothing"), &[]).failed(1, &["there is no queue \"nothing\""]);
+        queue(&broker, &format!("{command} nothing"), &[]).failed(1, &["queue \"nothing\" not found"]);
     }
-    queue(&broker, "create", &["a//b"]).failed(1, &["\"a//b\" is no name of a queue", "level"]);
-    queue(&broker, "create a --priority 10", &[]).failed(1, &["priorities are 0 to 9"]);
+    queue(&broker, "create", &["a//b"]).failed(1, &["invalid queue name \"a//b\"", "or contain \"//\""]);
+    queue(&broker, "create a --priority 10", &[]).failed(1, &["priority: must be between 0 and 9"]);
     queue(&broker, "create a --bind a/#/b", &[]).failed(1, &["a/#/b"]);
-    queue(&broker, "create a --ttl-ms 1", &[]).failed(2, &["write --ttl"]);
-    queue(&broker, "update a", &[]).failed(1, &["`definition` is missing"]);
+    queue(&broker, "create a --max-age 1", &[]).failed(2, &["error: unknown option `--max-age`\nhint: use `--ttl`"]);
+    queue(&broker, "update a", &[]).failed(1, &["must contain at least one setting"]);
     queue(&broker, "create a --ttl 5x", &[]).failed(2, &["5x", "500ms"]);
     queue(&broker, "create a --overflow drop", &[]).failed(2, &["drop_oldest"]);
     queue(&broker, "put a -m x --priority 10", &[]).failed(2, &["10", "0..=9"]);
     queue(&broker, "get", &[]).failed(2, &["QUEUE"]);
-    queue(&broker, "move a", &[]).failed(1, &["there is no queue \"a\""]);
+    queue(&broker, "move a", &[]).failed(1, &["queue \"a\" not found"]);
     queue(&broker, "put a -m x", &[]).text();
-    queue(&broker, "move a", &[]).failed(1, &["`to` is missing", "$dead/NAME"]);
-    queue(&broker, "move a a", &[]).failed(1, &["same queue"]);
-    queue(&broker, "move a b", &[]).failed(1, &["there is no queue \"b\""]);
+    queue(&broker, "move a", &[]).failed(1, &["`to` is required", "not a dead-letter queue"]);
+    queue(&broker, "move a a", &[]).failed(1, &["to itself"]);
+    queue(&broker, "move a b", &[]).failed(1, &["queue \"b\" not found"]);
     assert_eq!(queue(&broker, "ls --json", &[]).json()["queues"].as_array().map(Vec::len), Some(1));
 }
 
 #[test]
 fn a_broker_that_is_not_there_is_named() {
     let port = primer_harness::port::free_port().to_string();
-    run(&["ls", "-p", &port], b"").failed(1, &["no broker at 127.0.0.1", &port, "Is it running?", "primer serve"]);
+    run(&["ls", "-p", &port], b"")
+        .failed(1, &["failed to connect to 127.0.0.1", &port, "hint: start the broker", "primer serve"]);
     run(&["ls", "-h", "no such host", "-p", &port], b"").failed(1, &["no such host", "-h"]);
 }
 

@@ -29,11 +29,12 @@ fn commands_are_answered_in_their_order_each_for_itself() {
         assert_eq!(all.len(), 5);
         assert_eq!((&all[0]["command"], &all[0]["correlationData"]), (&json!("createQueue"), &json!(17)));
         assert_eq!(all[0]["data"]["definition"]["max_messages"], 7);
-        assert_eq!(all[1]["error"], "there is no queue \"nothing\"");
+        assert_eq!(all[1]["error"], "queue \"nothing\" not found");
         assert_eq!(all[1]["correlationData"], json!(["x"]));
         assert_eq!(all[2]["data"]["name"], json!(name));
         assert!(all[3]["error"].as_str().is_some_and(|why| why.contains("missing field `name`")), "{all:?}");
-        assert!(all[4]["error"].as_str().is_some_and(|why| why.contains("`fly`") && why.contains("listQueues")));
+        assert_eq!(all[4]["error"], "unknown command \"fly\"");
+        assert!(all[4]["hint"].as_str().is_some_and(|hint| hint.contains("listQueues")), "{all:?}");
         client.disconnect();
     }
 }
@@ -44,23 +45,24 @@ fn fields_that_are_wrong_are_named_with_what_is_allowed() {
     let mut client = Client::v5(broker.addr(), "c");
     let browse = |field: &str, value: Value| json!({"command": "browse", "name": "a", field: value});
     for (command, words) in [
-        (json!({"command": "getQueues"}), ["`getQueues`", "getQueue, createQueue"]),
+        (json!({"command": "getQueues"}), ["unknown command \"getQueues\"", "getQueue, createQueue"]),
         (json!({"command": "getQueue", "name": 7}), ["`name`", "`7`, expected a string"]),
         (json!({"command": "getQueue", "name": "a", "nam": 1}), ["`nam`", "expected `name`"]),
         (json!({"command": "stats", "name": "a"}), ["`name`", "expected `node`"]),
-        (json!({"command": "listQueues", "limit": 0}), ["`limit`", "1 to 1000, and is 0"]),
+        (json!({"command": "listQueues", "limit": 0}), ["`limit`", "between 1 and 1000, got 0"]),
         (json!({"command": "listQueues", "limit": "7"}), ["`limit`", "string \"7\""]),
         (json!({"command": "updateQueue", "name": "a"}), ["`definition`", "missing"]),
         (json!({"command": "createQueue", "name": "a", "definition": []}), ["`definition`", "expected a map"]),
         (json!({"command": "moveMessages", "from": "a", "max": -1}), ["`max`", "`-1`"]),
-        (json!({"command": "moveMessages", "from": "a", "max": 0}), ["`max`", "1 at least"]),
+        (json!({"command": "moveMessages", "from": "a", "max": 0}), ["`max`", "at least 1"]),
         (browse("from", json!("first")), ["`from`", "\"oldest\", \"newest\", a position"]),
         (browse("topic", json!("a/#/b")), ["`topic`", "a/#/b"]),
         (browse("header", json!({"value": "x"})), ["`header`", "missing field `name`"]),
-        (browse("payload_max", json!(65_537)), ["`payload_max`", "0 to 65536"]),
+        (browse("payload_max", json!(65_537)), ["`payload_max`", "between 0 and 65536"]),
     ] {
         let answer = ask(&mut client, &json!([command])).remove(0);
-        let why = answer["error"].as_str().expect("an error");
+        let hint = answer["hint"].as_str().unwrap_or_default();
+        let why = format!("{} {hint}", answer["error"].as_str().expect("an error"));
         assert!(words.iter().all(|word| why.contains(word)), "{command}: {why}");
         assert_eq!(answer["code"], "BAD_REQUEST");
     }
@@ -93,10 +95,10 @@ fn any_qos_will_do_and_requests_that_are_none_are_answered() {
         assert_eq!(responses(&mut client)[0]["data"]["queues"], 0);
     }
     for (body, word) in [
-        ("", "no JSON"),
+        ("", "not valid JSON"),
         ("{\"commands\":[]}", "empty"),
-        (&*"[".repeat(60_000), "no JSON"),
-        (&*"x".repeat(70_000), "70000 bytes, and may have 65536"),
+        (&*"[".repeat(60_000), "not valid JSON"),
+        (&*"x".repeat(70_000), "70000 bytes (limit 65536)"),
     ] {
         client.publish(TOPIC, body, 1);
         let all = responses(&mut client);
@@ -152,7 +154,7 @@ fn an_answer_that_a_client_does_not_take_is_told_in_short() {
     let mut client = Client::v5_with(broker.addr(), "c", |c| c.props(&[small]));
     let all = ask(&mut client, &json!([{"command": "createQueue", "name": "jobs"}]));
     let why = all[0]["error"].as_str().expect("an error");
-    assert!(why.contains("maximum packet size of 400") && why.contains("carried out"), "{why}");
+    assert!(why.contains("maximum packet size (400 bytes)") && why.contains("was executed"), "{why}");
     assert_eq!(ask(&mut client, &json!([{"command": "purgeQueue", "name": "jobs"}]))[0]["data"]["messages"], 0);
     client.disconnect();
 }
@@ -191,7 +193,7 @@ fn commands_of_others_are_refused() {
     let broker = Broker::with_args(&["--bind", &own.ip().to_string()]);
     let port = broker.port().to_string();
     let refused = run(&["ls", "-h", &ip, "-p", &port], b"");
-    refused.failed(1, &["operators' socket", "on the broker's machine", "not authorized"]);
+    refused.failed(1, &["permission denied to manage", "on the broker's machine", "not authorized"]);
     // Every client may still publish and consume messages.
     assert_eq!(run(&["put", "q", "-m", "x", "-h", &ip, "-p", &port], b"").code, Some(0));
     assert_eq!(run(&["get", "q", "-h", &ip, "-p", &port], b"").text(), "x\n");

@@ -10,7 +10,7 @@ fn payloads_come_from_arguments_files_lines_and_standard_input() {
     let broker = Broker::start();
     let file = broker.dir().join("payload");
     std::fs::write(&file, b"\xff\0bytes").expect("a file");
-    assert_eq!(queue(&broker, "put q -m one -m", &["two words"]).text(), "2 messages put into the queue \"q\"\n");
+    assert_eq!(queue(&broker, "put q -m one -m", &["two words"]).text(), "added 2 messages to queue \"q\"\n");
     queue(&broker, "put q -f", &[file.to_str().expect("a name")]).text();
     let lines = queue_with(&broker, "put q --lines --json", &[], b"a\r\n\nlast").json();
     assert_eq!(lines, json!({"name": "q", "messages": 3}));
@@ -54,7 +54,7 @@ fn a_refused_message_says_why() {
     let broker = Broker::start();
     queue(&broker, "create small --max-messages 2", &[]).text();
     let refused = queue_with(&broker, "put small --lines", &[], b"a\nb\nc\nd\n");
-    refused.failed(1, &["\"small\" did not take", "quota exceeded", "the queue is full"]);
+    refused.failed(1, &["failed to add message to queue \"small\"", "quota exceeded", "queue is full"]);
     assert_eq!(texts(&queue(&broker, "browse small --json", &[]).json()["messages"]), ["a", "b"]);
     queue(&broker, "put a//b -m x", &[]).failed(1, &["topic name invalid"]);
 }
@@ -81,7 +81,7 @@ fn a_look_shows_what_is_wanted_and_changes_nothing() {
     assert_eq!(texts_of("--header kind"), ["a1", "b1"]);
     assert_eq!(texts_of("--header kind=y"), ["b1"]);
     assert_eq!(texts_of("--since 1h"), ["a1", "b1", "a2"]);
-    queue(&broker, "browse q --until 1h", &[]).failed(1, &["nothing of the kind"]);
+    queue(&broker, "browse q --until 1h", &[]).failed(1, &["no matching messages"]);
     let full = queue(&broker, "browse q --full --from 2", &[]);
     assert!(full.text().contains("topic: a/2\n") && full.text().contains("\n\na2\nwith a line"), "{full:?}");
     assert_eq!(queue(&broker, "show q --json", &[]).json()["counts"]["delivered"], 0);
@@ -117,7 +117,7 @@ fn messages_are_taken_given_back_and_given_up() {
     assert_eq!(queue(&broker, "get q --reject", &[]).text(), "one\n");
     assert_eq!(queue(&broker, "get q", &[]).text(), "two\n");
     assert_eq!(queue(&broker, "get q -n 5 --wait 300ms", &[]).text(), "three\n");
-    queue(&broker, "get q --wait 100ms", &[]).failed(1, &["no message came"]);
+    queue(&broker, "get q --wait 100ms", &[]).failed(1, &["no message received"]);
     let dead = queue(&broker, "browse q --dead", &[]);
     assert!(lines(dead.text())[1].ends_with(" rejected $queue/q one"), "{dead:?}");
     let dead = queue(&broker, "browse --json", &["$dead/q"]).json();
@@ -125,7 +125,7 @@ fn messages_are_taken_given_back_and_given_up() {
     assert_eq!(dead["messages"][0]["dead"]["deliveries"], 3);
     assert_eq!(queue(&broker, "ls --json", &[]).json()["queues"][1]["dead_letters"], 1);
     let moved = queue(&broker, "move --dead q", &[]);
-    assert_eq!(moved.text(), "1 message moved back from \"$dead/q\"\n");
+    assert_eq!(moved.text(), "moved 1 message from \"$dead/q\" back to the original queue\n");
     assert_eq!(queue(&broker, "get q", &[]).text(), "one\n");
 }
 
@@ -134,7 +134,7 @@ fn messages_are_moved_to_another_queue() {
     let broker = Broker::start();
     queue(&broker, "put a -m one -m two -m three", &[]).text();
     queue(&broker, "create b --max-messages 2", &[]).text();
-    assert_eq!(queue(&broker, "move a b -n 1", &[]).text(), "1 message moved from \"a\" to \"b\"\n");
+    assert_eq!(queue(&broker, "move a b -n 1", &[]).text(), "moved 1 message from \"a\" to \"b\"\n");
     let moved = queue(&broker, "move a b --json", &[]).json();
     assert_eq!((&moved["moved"], &moved["refused"]), (&json!(1), &json!(1)));
     assert_eq!(texts(&queue(&broker, "browse a --json", &[]).json()["messages"]), ["three"]);

@@ -10,15 +10,15 @@ use super::fixture::{Site, tcp};
 #[test]
 fn the_answer_says_what_is_applied_what_has_failed_and_what_needs_a_restart() {
     let site = Site::start("");
-    against(&site.broker, "reload").printed(0, &["no key has changed"]);
+    against(&site.broker, "reload").printed(0, &["no settings changed"]);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let listener = tcp("a", taken.local_addr().unwrap(), "");
     site.write("primer.toml", &format!("[mqtt]\nmax_qos = 1\nemqx_queues = true\n{listener}"));
     Http::as_role(&site.broker, "operator").expect("POST reload", 403, &[]);
     let http = Http::as_role(&site.broker, "administrator");
-    let answer = http.expect("POST reload", 400, &["BAD_REQUEST", "listener tcp:a: cannot listen"]).json();
-    assert_eq!(answer["applied"], json!([{"key": "mqtt.max_qos", "change": "2 becomes 1"}]));
-    assert_eq!(answer["needs_restart"], json!([{"key": "mqtt.emqx_queues", "change": "false becomes true"}]));
+    let answer = http.expect("POST reload", 400, &["BAD_REQUEST", "failed to bind listener"]).json();
+    assert_eq!(answer["applied"], json!([{"key": "mqtt.max_qos", "change": "changed from 2 to 1"}]));
+    assert_eq!(answer["needs_restart"], json!([{"key": "mqtt.emqx_queues", "change": "changed from false to true"}]));
 
     let settings = http.get("config");
     let value = |key: &str| settings.as_array().unwrap().iter().find(|one| one["key"] == key).map(|one| &one["value"]);
@@ -26,9 +26,9 @@ fn the_answer_says_what_is_applied_what_has_failed_and_what_needs_a_restart() {
     assert_eq!(value("mqtt.emqx_queues"), Some(&json!("false")));
     assert_eq!(value("listeners.tcp.a.bind"), None);
 
-    site.try_reload("[mqtt]\nmax_qso = 1\n").failed(1, &["stays as it was", "primer.toml:2"]);
+    site.try_reload("[mqtt]\nmax_qso = 1\n").failed(1, &["configuration not reloaded", "primer.toml:2"]);
     http.expect("POST reload", 400, &["primer.toml:2"]);
-    site.try_reload("").printed(0, &["Applied:\n  mqtt.max_qos: 1 becomes 2"]);
+    site.try_reload("").printed(0, &["Applied:\n  mqtt.max_qos: changed from 1 to 2"]);
     http.expect("POST reload", 200, &[r#""failed":[]"#]);
 }
 
@@ -37,6 +37,6 @@ fn the_answer_says_what_is_applied_what_has_failed_and_what_needs_a_restart() {
 fn commands_work_at_a_broker_without_acknowledgements() {
     let site = Site::start("[mqtt]\nmax_qos = 0\n");
     against(&site.broker, "queue create jobs").said(0, &[]);
-    against(&site.broker, "queue put jobs -m one").failed(1, &["mqtt.max_qos is 0"]);
-    site.try_reload("").printed(0, &["mqtt.max_qos: 0 becomes 2"]);
+    against(&site.broker, "queue put jobs -m one").failed(1, &["`mqtt.max_qos` is 0"]);
+    site.try_reload("").printed(0, &["mqtt.max_qos: changed from 0 to 2"]);
 }

@@ -21,7 +21,7 @@ impl Site {
     pub(super) fn start(config: &str) -> Self {
         let (place, _) = Place::with_certificates();
         let broker = place.serve(config);
-        let _line = broker.wait_for_line("Dashboard:"); // all listeners are open by then
+        let _line = broker.wait_for_line("dashboard started"); // all listeners are open by then
         Self { broker, place }
     }
 

@@ -74,7 +74,7 @@ fn a_lower_limit_of_connections_refuses_new_clients_only() {
     assert_eq!(refusal(site.broker.addr()), None);
     clients.iter_mut().for_each(Client::ping);
     site.write("primer.toml", "");
-    site.broker.hang_up_and_wait("mqtt.max_connections: 2 becomes 1000000");
+    site.broker.hang_up_and_wait("setting=mqtt.max_connections change=changed from 2 to 1000000");
     site.client("4").ping();
 }
 
@@ -83,11 +83,11 @@ fn a_new_quota_counts_the_clients_that_are_connected() {
     let mut site = Site::start("");
     let mut clients = ["1", "2", "3"].map(|id| site.client(id));
     site.write("primer.toml", "[devices]\nconnection_quotas = ['address *=2']\n");
-    site.broker.hang_up_and_wait("Reloaded");
+    site.broker.hang_up_and_wait("reloaded configuration");
     clients.iter_mut().for_each(Client::ping);
     assert_eq!(refusal(site.broker.addr()), Some(QUOTA_EXCEEDED));
     site.write("primer.toml", "[devices]\nconnection_quotas = ['address *=4']\n");
-    site.broker.hang_up_and_wait("Reloaded");
+    site.broker.hang_up_and_wait("reloaded configuration");
     clients.iter_mut().for_each(Client::ping);
     let _fourth = site.client("4");
     assert_eq!(refusal(site.broker.addr()), Some(QUOTA_EXCEEDED));
@@ -106,7 +106,7 @@ fn a_rate_slows_a_connected_client_down_and_its_end_frees_the_client() {
     flooder.publish("t", "held back", 0);
     reader.expect_no_publish(Duration::from_millis(300));
     site.write("primer.toml", "");
-    site.broker.hang_up_and_wait("Reloaded");
+    site.broker.hang_up_and_wait("reloaded configuration");
     assert_eq!(reader.recv().text(), "held back");
 }
 
@@ -119,7 +119,7 @@ fn a_lower_limit_of_queues_drops_nothing_and_holds_once_the_queue_is_short() {
     leave_session(&site);
     let mut publisher = site.client("publisher");
     publish_numbers(&mut publisher, 0..50);
-    site.try_reload(&config(10)).printed(0, &["1 sessions have more messages than the new limits"]);
+    site.try_reload(&config(10)).printed(0, &["1 sessions exceed the new queue limits"]);
     publish_numbers(&mut publisher, 50..60);
     assert_eq!(take_numbers(&site, 59), Vec::from_iter(0..60));
     publish_numbers(&mut publisher, 0..30);
@@ -168,9 +168,9 @@ fn the_memory_limit_rises_and_does_not_fall_below_what_is_in_use() {
     assert!(first < 200);
     // This address has its share of the memory, so the command could not connect.
     site.write("primer.toml", &config("64M"));
-    site.broker.hang_up_and_wait("Reloaded");
+    site.broker.hang_up_and_wait("reloaded configuration");
     assert_eq!(fill(200), 200);
-    site.try_reload(&config("4M")).printed(1, &["the old limits stay in effect", "might drop messages"]);
+    site.try_reload(&config("4M")).printed(1, &["keeping current limits", "could cause message loss"]);
     assert_eq!(fill(10), 10);
     site.reload(&config("32M"));
     assert_eq!(resume(&site).recv_publishes(first + 210).len(), first + 210);

@@ -28,7 +28,7 @@ fn a_signal_adds_and_removes_a_listener_and_the_clients_of_others_stay() {
     stays.subscribe("t", 1);
 
     site.write("primer.toml", &(tcp("kept", kept, "") + &tcp("added", added, "")));
-    site.broker.hang_up_and_wait("Reloaded");
+    site.broker.hang_up_and_wait("reloaded configuration");
     let mut goes = Client::v5_with(added, "goes", |connect| connect.clean(false).session_expiry(600));
     goes.subscribe("later", 1);
     goes.publish("t", "through the new one", 1);
@@ -36,7 +36,7 @@ fn a_signal_adds_and_removes_a_listener_and_the_clients_of_others_stay() {
     http.expect("GET listeners", 200, &["tcp:added", &added.to_string()]);
 
     site.write("primer.toml", &tcp("kept", kept, ""));
-    site.broker.hang_up_and_wait("Listener tcp:added has closed");
+    site.broker.hang_up_and_wait("closed listener listener=tcp:added");
     assert_eq!(goes.expect_closed(), ADMINISTRATIVE_ACTION);
     assert!(!is_open(added));
     assert!(!http.send("GET listeners").body.contains("tcp:added"));
@@ -71,14 +71,14 @@ fn a_listener_that_cannot_be_bound_leaves_all_listeners_serving_until_the_port_i
     let wanted = taken.local_addr().unwrap();
     // `a` has to close its socket for the wider one, before `z` fails.
     let config = tcp("a", ([0, 0, 0, 0], old.port()).into(), "") + &tcp("b", added, "") + &tcp("z", wanted, "");
-    let words = ["the old listeners", &format!("listener tcp:z: cannot listen on {wanted}, where another program")];
+    let words = ["keeping current listeners", &format!("failed to bind listener \"tcp:z\" to {wanted}"), "ss -tlnp"];
     site.try_reload(&config).printed(1, &words);
     client.ping();
     Client::v5(old, "new").ping();
     assert!(!is_open(added) && !is_open(([127, 0, 0, 2], old.port()).into()));
 
     drop(taken);
-    site.try_reload(&config).printed(0, &["listeners.tcp.z: it is new", "listeners.tcp.a.bind"]);
+    site.try_reload(&config).printed(0, &["listeners.tcp.z: added", "listeners.tcp.a.bind"]);
     Client::v5(wanted, "at-last").ping();
 }
 
@@ -87,7 +87,7 @@ fn an_address_that_the_machine_lacks_does_not_replace_one_that_serves() {
     let address = free_address();
     let site = Site::start(&tcp("a", address, ""));
     let mistyped = SocketAddr::from(([198, 51, 100, 7], address.port()));
-    site.try_reload(&tcp("a", mistyped, "")).printed(1, &["is no address of this machine"]);
+    site.try_reload(&tcp("a", mistyped, "")).printed(1, &["use one of this machine's addresses"]);
     Client::v5(address, "c").ping();
 }
 
@@ -98,7 +98,7 @@ fn a_port_changes_to_tls_only_with_a_good_certificate_which_is_then_watched() {
     let site = Site::start(&tcp("plain", address, ""));
     let mut plain = Client::v5(address, "plain");
     site.write("bad.pem", "no certificate");
-    site.try_reload(&ssl(address, "certfile = 'bad.pem'")).printed(1, &["listener ssl:safe", "bad.pem"]);
+    site.try_reload(&ssl(address, "certfile = 'bad.pem'")).printed(1, &["listener \"ssl:safe\"", "bad.pem"]);
     plain.ping();
 
     site.reload(&ssl(address, "certfile = 'server.pem'"));
@@ -110,14 +110,14 @@ fn a_port_changes_to_tls_only_with_a_good_certificate_which_is_then_watched() {
     let mut fresh = primer_harness::certificates::Authority::new("fresh");
     let _paths = fresh.expired_server(&["localhost"]).write(site.place.path(), "server");
     let http = Http::as_role(&site.broker, "viewer");
-    http.await_words("alarms", &["the certificate of ssl:safe has expired"]);
+    http.await_words("alarms", &["listener ssl:safe: certificate", "server.pem has expired"]);
     site.reload("");
     primer_harness::eventually("the alarm ends", || !http.send("GET alarms").body.contains("ssl:safe"));
 }
 
 #[test]
 fn a_client_over_tls_stays_for_another_certificate_of_the_server_and_goes_for_a_stricter_rule() {
-    const DISMISSED: &str = "because its listener is closed or has changed";
+    const DISMISSED: &str = "listener was removed or reconfigured";
     let address = free_address();
     let site = Site::start(&ssl(address, "certfile = 'server.pem'"));
     let mut watcher = site.client("watcher");
@@ -274,6 +274,6 @@ fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
     reload(&format!("{others}[listeners.tcp.given]\nallow_anonymous = false\n")).printed(0, &[]);
     assert_eq!(client.expect_closed(), ADMINISTRATIVE_ACTION);
     // Without its table, the socket would admit everybody.
-    reload(&others).printed(1, &["tcp:given has a socket of the service manager"]);
+    reload(&others).printed(1, &["socket-activated listener \"tcp:given\""]);
     assert_eq!(refusal(given), Some(0x87));
 }

@@ -28,7 +28,7 @@ fn a_script_is_applied_watched_changed_and_ended() {
     let first = place.file("heat.rhai", HEAT);
     assert_eq!(ask(&broker, &["ls"]).code, Some(0));
     let applied = ask(&broker, &["apply", &first]);
-    assert_eq!(applied.text(), "the script \"heat.rhai\" is active as version 1; its rules: overheat\n");
+    assert_eq!(applied.text(), "applied script \"heat.rhai\" as version 1 (rules: overheat)\n");
     let mut client = Client::v5(broker.addr(), "pump-7");
     for payload in [r#"{"celsius":20.5}"#, r#"{"celsius":81.5}"#, "hot"] {
         assert_eq!(client.publish("sensors/7/temp", payload, 1), 0);
@@ -72,7 +72,7 @@ fn a_script_is_applied_watched_changed_and_ended() {
     assert_eq!(ask(&broker, &["show", "heat"]).text(), HEAT);
     ask(&broker, &["reload"]).said(1, &["--rules DIR"]);
     assert_eq!(ask(&broker, &["rm", "heat"]).code, Some(0));
-    ask(&broker, &["rm", "heat"]).said(1, &["no script \"heat.rhai\""]);
+    ask(&broker, &["rm", "heat"]).said(1, &["script \"heat.rhai\" not found"]);
     let none = ask(&broker, &["ls", "--json"]).json_with(0);
     assert_eq!(none["rules"], json!([]));
 }

@@ -14,12 +14,12 @@ fn good_files_are_listed_with_their_rules() {
     place.file("set/devices.csv", "id,name\n1,x\n");
     let ran = rules(&["check", &place.arg("set")], "");
     let listed = lines(ran.text());
-    assert_eq!(listed[0], "RULE STAGE SOURCE TIME SCRIPT");
+    assert_eq!(listed[0], "RULE STAGE SOURCE TIMEOUT SCRIPT");
     assert_eq!(listed[1], format!("a ingress x/+ 5 ms {file}:1"));
     assert!(listed[2].starts_with("b queued $queue/q 1 s ") && listed[2].ends_with("b.rhai:2"), "{ran:?}");
     let json = rules(&["check", "--json", &file], "").json_with(0);
     assert_eq!((&json["rules"][0]["id"], &json["rules"][0]["timeout_ms"]), (&json!("a"), &json!(5)));
-    assert!(rules(&["check", &place.file("none.rhai", "let x = 1;")], "").text().contains("there is no rule"));
+    assert!(rules(&["check", &place.file("none.rhai", "let x = 1;")], "").text().contains("no rules are defined"));
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn what_is_wrong_is_shown_where_it_is() {
             "rule(\"a\", \"x\", |msg| { publish(\"y\", 1); });\nrule(\"b\", \"y\", |msg| { publish(\"x\", 1); });",
             &["loop.rhai:1:", "a -> b -> a", "may_loop"],
         ),
-        ("evaluate", "while true {}", &["evaluate.rhai", "more time"]),
+        ("evaluate", "while true {}", &["evaluate.rhai", "time limit exceeded"]),
     ] {
         let file = place.file(&format!("{name}.rhai"), script);
         let ran = rules(&["check", &file], "");
@@ -50,17 +50,17 @@ fn what_is_wrong_is_shown_where_it_is() {
     }
     let one = place.arg("syntax.rhai");
     let two = place.arg("unknown.rhai");
-    rules(&["check", &one, &two], "").said(1, &["syntax.rhai:2:7", "unknown.rhai:2:3", "2 things are wrong"]);
+    rules(&["check", &one, &two], "").said(1, &["syntax.rhai:2:7", "unknown.rhai:2:3", "found 2 errors"]);
     let twice = place.file("twice.rhai", "rule(\"a\", \"t\", |msg| { ok });");
     let again = place.file("again.rhai", "rule(\"a\", \"t\", |msg| { ok });");
-    rules(&["check", &twice, &again], "").said(1, &["twice.rhai:1", "again.rhai:1", "\"a\" is there already"]);
+    rules(&["check", &twice, &again], "").said(1, &["twice.rhai:1", "again.rhai:1", "\"a\" is already defined"]);
 }
 
 #[test]
 fn files_that_cannot_be_read_are_named() {
     let place = Place::new();
     rules(&["check"], "").said(2, &["<FILE>"]);
-    rules(&["check", &place.arg("missing.rhai")], "").said(1, &["the file ", "missing.rhai", "No such file"]);
-    rules(&["check", &place.arg("")], "").said(1, &["no file that ends in .rhai"]);
+    rules(&["check", &place.arg("missing.rhai")], "").said(1, &["failed to read ", "missing.rhai", "No such file"]);
+    rules(&["check", &place.arg("")], "").said(1, &["no .rhai files found"]);
     rules(&["check", &place.file("long.rhai", &" ".repeat(300_000))], "").said(1, &["long.rhai", "262144 bytes"]);
 }

@@ -37,8 +37,8 @@ fn scripts_are_applied_shown_and_taken_back() {
             "failed": [{"name": "b.rhai", "error": "b.rhai:1:2: no\n1 | x"}]},
     }));
     let (ran, asked) = run(&broker, &["apply", &file]);
-    assert_eq!(ran.stdout, "the script \"units.rhai\" is active as version 3; its rules: units\n");
-    assert_eq!((ran.code, &*ran.stderr), (Some(0), "primer: two rules see it\n"));
+    assert_eq!(ran.stdout, "applied script \"units.rhai\" as version 3 (rules: units)\n");
+    assert_eq!((ran.code, &*ran.stderr), (Some(0), "warning: two rules see it\n"));
     let text = "rule(\"units\", \"yard/+\", |msg| { ok });";
     let wanted = json!({"command": "applyScript", "name": "units.rhai", "text": text, "check": false});
     assert_eq!(asked, [wanted]);
@@ -49,12 +49,12 @@ fn scripts_are_applied_shown_and_taken_back() {
     let (_, asked) = run(&broker, &["show", "units.rhai", "--version", "2"]);
     assert_eq!(asked[0]["version"], json!(2));
     let (ran, asked) = run(&broker, &["rollback", "units.rhai"]);
-    assert_eq!(ran.text(), "the script \"units.rhai\" is active again as version 2\n");
+    assert_eq!(ran.text(), "rolled back script \"units.rhai\" to version 2\n");
     assert_eq!(asked, [json!({"command": "rollbackScript", "name": "units.rhai"})]);
     let (ran, asked) = run(&broker, &["rm", "units.rhai", "--json"]);
     assert_eq!((ran.json_with(0), &asked[0]["command"]), (json!({}), &json!("removeScript")));
     let (ran, _) = run(&broker, &["reload"]);
-    let wanted = "loaded: a.rhai\nremoved: none\nnot loaded, and as it was before: b.rhai\nb.rhai:1:2: no\n1 | x\n";
+    let wanted = "loaded: a.rhai\nremoved: none\nfailed to load (left unchanged): b.rhai\nb.rhai:1:2: no\n1 | x\n";
     assert_eq!((ran.code, &*ran.stdout), (Some(1), wanted));
 }
 
@@ -64,7 +64,7 @@ fn what_the_broker_refuses_is_said() {
     let file = place.file("units.rhai", "rule(");
     let broker = Answering::start(json!({"applyScript": {"error": "units.rhai:1:6: no\n  |\n1 | rule("}}));
     let (ran, _) = run(&broker, &["apply", &file]);
-    ran.said(1, &["primer: units.rhai:1:6: no\n  |\n1 | rule("]);
+    ran.said(1, &["error: units.rhai:1:6: no\n  |\n1 | rule("]);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn rules_are_listed_and_counted() {
     let (ran, asked) = run(&broker, &["state", "units"]);
     assert_eq!((lines(ran.text())[1].as_str(), &asked[0]["rule"]), ("alarm/7 true", &json!("units")));
     let (ran, asked) = run(&broker, &["state", "units", "--reset"]);
-    assert_eq!(ran.text(), "the rule \"units\" has forgotten 1 entry\n");
+    assert_eq!(ran.text(), "reset state of rule \"units\" (1 entry deleted)\n");
     assert_eq!(asked, [json!({"command": "resetState", "rule": "units"})]);
 }
 
@@ -122,7 +122,7 @@ fn calls_are_traced() {
     assert_eq!(lines(ran.text()), wanted);
     let broker = Answering::start(json!({"trace": {"calls": []}}));
     let (ran, asked) = run(&broker, &["trace"]);
-    ran.said(1, &["no rule was called within 30 s"]);
+    ran.said(1, &["no matching rule calls within 30 s"]);
     assert_eq!(asked, [json!({"command": "trace", "calls": 10, "seconds": 30})]);
 }
 
@@ -140,11 +140,11 @@ fn the_last_messages_of_a_broker_are_tried_on_its_rules_alone() {
     }));
     let (ran, asked) = run(&broker, &["test", &file, "--last", "50", "--json"]);
     let data = ran.json_with(0);
-    assert!(ran.stderr.contains("the broker has no rule \"new\""), "{ran:?}");
+    assert!(ran.stderr.contains("rule \"new\" not found on the broker"), "{ran:?}");
     assert_eq!(asked[1..], [json!({"command": "history", "rule": "units", "last": 50})]);
     let calls = |id: &str| data["rules"][id]["calls"].clone();
     assert_eq!((calls("units"), calls("new"), &data["messages"]), (json!(2), json!(0), &json!(2)));
     assert_eq!(data["cases"][1]["outputs"][0]["message"]["payload"], json!("2"));
     let (ran, _) = run(&broker, &["test", &file, "--last", "50", "--rule", "new"]);
-    ran.said(1, &["the broker has none of these rules"]);
+    ran.said(1, &["none of these rules exist on the broker"]);
 }

@@ -73,7 +73,7 @@ fn failures_are_counted_by_reason_and_are_no_success() {
     assert!(rule["operations"]["max"].as_u64().is_some_and(|most| most >= 256), "{rule}");
     let shown = rules(&["test", &file, "--stdin", "--topic", "t"], "bad\n");
     shown.said(1, &[]);
-    assert!(shown.stdout.contains("failed      1 error; the first: 3:26: error: no good"), "{}", shown.stdout);
+    assert!(shown.stdout.contains("failed      1 error; first: 3:26: error: no good"), "{}", shown.stdout);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn tables_come_from_the_directory_of_the_file_or_another() {
     assert_eq!((room(&[]), room(&["--tables", &place.arg("other")])), (json!("hall"), json!("attic")));
     place.file("other/devices.json", "{");
     let wrong = rules(&["test", &file, "--stdin", "--tables", &place.arg("other")], "");
-    wrong.said(1, &["the table ", "devices.json", "line 1"]);
+    wrong.said(1, &["failed to load lookup table ", "devices.json", "line 1"]);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn cases_are_as_many_as_are_wanted_and_rules_that_are_named() {
     let shown = rules(&["test", &file, "--stdin", "--topic", "t", "--all"], &input);
     let at = |text: &str| shown.text().find(text).unwrap_or_else(|| panic!("no {text:?}"));
     assert!(at("40. rule b: ok") < at("rule a: stage queued"), "the figures come at the end");
-    rules(&["test", &file, "--stdin", "--rule", "c"], "").said(1, &["no rule \"c\"", "a, b"]);
+    rules(&["test", &file, "--stdin", "--rule", "c"], "").said(1, &["rule \"c\" not found", "a, b"]);
 }
 
 #[test]
@@ -137,10 +137,10 @@ fn arguments_and_lines_that_are_wrong_are_said() {
     rules(&["test", &file], "").said(2, &["--last", "--dump", "--stdin", "--live"]);
     rules(&["test", &file, "--stdin", "--last", "3"], "").said(2, &["cannot be used with"]);
     rules(&["test", &file, "--topic", "t"], "").said(2, &["--stdin"]);
-    rules(&["test", &file, "--stdin", "--topic", "t/+"], "").said(1, &["no topic to publish to"]);
-    rules(&["test", &file, "--stdin", "--topic", "other"], "1\n").said(1, &["no message came"]);
+    rules(&["test", &file, "--stdin", "--topic", "t/+"], "").said(1, &["invalid publish topic"]);
+    rules(&["test", &file, "--stdin", "--topic", "other"], "1\n").said(1, &["no messages matched"]);
     let input = "{\"topic\":\"t/1\",\"payload\":1}\n{\"topic\":\"t/1\",\"payload\":1,\"qoss\":1}\n";
     let ran = rules(&["test", &file, "--stdin"], input);
-    ran.said(1, &["line 2 of standard input", "no member \"qoss\"", "qos"]);
+    ran.said(1, &["line 2 of standard input", "unknown field \"qoss\"", "qos"]);
     assert!(ran.stdout.contains("1 seen, 1 matched"), "what came before is told: {ran:?}");
 }

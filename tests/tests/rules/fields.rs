@@ -5,7 +5,7 @@ use primer_harness::{Broker, Client, eventually, ran::against};
 use super::fixture::{Place, rules};
 
 const SCRIPT: &str = r#"rule("hot", "t", |msg| { if msg.json.celcius > 80 { publish("alarm", msg); } ok });"#;
-const REPORT: &str = r#"no payload has had the field "celcius"; did you mean "celsius"?"#;
+const REPORT: &str = r#"field "celcius" not found in any payload; did you mean "celsius"?"#;
 
 /// Regression: the comparison was silently false forever.
 #[test]

@@ -64,12 +64,13 @@ fn a_dump_gives_the_messages_of_queues_and_retained_ones() {
     let json = rules(&["test", &file, "--dump", "-", "--json"], &whole).json_with(0);
     assert_eq!(json["messages"], json!(4));
     let none = rules(&["test", &file, "--dump", &plain, "--queue", "jbos"], "");
-    none.said(1, &["no message in a queue \"jbos\""]);
+    none.said(1, &["no messages for queue \"jbos\""]);
     let half = &whole[..whole.len() / 2];
     let cut = rules(&["test", &file, "--dump", &place.file("half.jsonl", half)], "");
-    cut.said(1, &["half.jsonl", "cut off"]);
-    rules(&["test", &file, "--dump", &file], "").said(1, &["r.rhai", "no dump of Primer"]);
-    rules(&["test", &file, "--dump", &place.arg("missing")], "").said(1, &["the dump ", "missing", "No such file"]);
+    cut.said(1, &["half.jsonl", "is truncated"]);
+    rules(&["test", &file, "--dump", &file], "").said(1, &["r.rhai", "not a Primer backup"]);
+    rules(&["test", &file, "--dump", &place.arg("missing")], "")
+        .said(1, &["failed to open dump ", "missing", "No such file"]);
 }
 
 #[test]
@@ -96,13 +97,14 @@ fn what_is_published_while_it_lasts_is_tried() {
     let text = reader.join().expect("the reader").expect("text");
     let ran = end(child);
     assert_eq!(ran.code, Some(0), "{ran:?}");
-    assert!(ran.stderr.contains("\"jobs\" is on the queue \"jobs\""), "{ran:?}");
+    assert!(ran.stderr.contains("\"jobs\": `--live` cannot read from queue \"jobs\""), "{ran:?}");
     let json: Value = serde_json::from_str(&text).expect("JSON");
     let seen = payloads(&json, "state");
     assert!(!seen.is_empty() && seen.iter().all(|payload| payload == "now"), "{json}");
     // The dry run has published nothing.
     assert_eq!(client.publish("copy/nobody", "", 0), 0);
-    rules(&["test", &file, "--live", "1", "--rule", "jobs", "-p", &port], "").said(1, &["none of these rules"]);
+    rules(&["test", &file, "--live", "1", "--rule", "jobs", "-p", &port], "")
+        .said(1, &["requires at least one rule with a topic filter"]);
 }
 
 #[test]
@@ -123,10 +125,10 @@ fn a_broker_that_is_not_there_is_said() {
         &["state", "jobs", "--reset"],
         &["test", &file, "--last", "10"],
     ] {
-        rules(&[arguments, &["-p", &port]].concat(), "").said(1, &["no broker at 127.0.0.1"]);
+        rules(&[arguments, &["-p", &port]].concat(), "").said(1, &["failed to connect to 127.0.0.1"]);
     }
     rules(&["trace", "-n", "101"], "").said(2, &["1..=100"]);
-    rules(&["trace", "--seconds", "301"], "").said(1, &["1 to 300 s"]);
-    rules(&["trace", "--topic", "a/#/b"], "").said(1, &["the filter \"a/#/b\""]);
+    rules(&["trace", "--seconds", "301"], "").said(1, &["between 1 and 300, got 301"]);
+    rules(&["trace", "--topic", "a/#/b"], "").said(1, &["invalid topic filter \"a/#/b\""]);
     rules(&["apply", "-"], "").said(1, &["--name NAME"]);
 }

@@ -51,8 +51,8 @@ impl Place {
 /// Returns the address of a listener, as the broker logs it.
 #[track_caller]
 pub(crate) fn address(broker: &Broker, listener: &str) -> SocketAddr {
-    let line = broker.wait_for_line(&format!("({listener})"));
-    let word = line.split_ascii_whitespace().map(|word| word.trim_end_matches(',')).find_map(|word| word.parse().ok());
+    let line = broker.wait_for_line(&format!("listening for MQTT connections listener={listener} "));
+    let word = line.split_ascii_whitespace().find_map(|word| word.strip_prefix("address=")?.parse().ok());
     word.unwrap_or_else(|| panic!("no address in {line:?}"))
 }
 

@@ -196,11 +196,11 @@ fn who_guesses_passwords_has_to_wait() {
     for _ in 0..5 {
         assert_eq!(try_it("192.0.2.66", "wrong!"), 4);
     }
-    assert!(!broker.stderr().contains("waits"), "the first are free");
+    assert!(!broker.stderr().contains("delaying login"), "the first are free");
     assert_eq!(try_it("192.0.2.66", "wrong!"), 4);
-    let _line = broker.wait_for_line("192.0.2.66 waits");
+    let _line = broker.wait_for_line("failed attempts address=192.0.2.66 ");
     assert_eq!(try_it("192.0.2.7", "secret"), 0, "another address does not wait");
-    assert!(!broker.stderr().contains("192.0.2.7 waits"));
+    assert!(!broker.stderr().contains("failed attempts address=192.0.2.7 "));
     assert_eq!(try_it("192.0.2.66", "secret"), 0, "and the right password is let in after the wait");
 }
 
@@ -230,9 +230,9 @@ fn who_guesses_keeps_nobody_else_waiting() {
     }
     assert_eq!(try_it("van", "secret"), Some(0));
     assert_eq!(try_it("boat", "other"), Some(0));
-    assert!(!broker.stderr().contains("waits"), "{}", broker.stderr());
+    assert!(!broker.stderr().contains("delaying login"), "{}", broker.stderr());
     assert_eq!(try_it("van", "wrong!"), Some(4));
-    let _line = broker.wait_for_line("waits");
+    let _line = broker.wait_for_line("delaying login");
 }
 
 /// An aborted exchange does not count as a correct password, and does not reset the count of wrong ones.
@@ -256,7 +256,7 @@ fn a_broken_off_exchange_is_no_success() {
     }
     assert_eq!(connect(broker.addr(), "", "van", "wrong!"), Some(4));
     assert_eq!(connect(broker.addr(), "", "van", "secret"), Some(0));
-    let _line = broker.wait_for_line("waits");
+    let _line = broker.wait_for_line("delaying login");
 }
 
 /// Many simultaneous connections allow no more attempts than a single one.

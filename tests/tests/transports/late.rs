@@ -14,7 +14,7 @@ wait_for() {
     for _ in $(seq 600); do "$@" >/dev/null 2>&1 && return; sleep 0.05; done
     echo "never: $*"; cat "$0"; exit 1
 }
-wait_for grep -q 'no address of this machine yet' "$3"
+wait_for grep -q 'address is not available yet' "$3"
 wait_for "$1" pub -h 127.0.0.1 -p 2883 -t x -m y -q 1
 ip address add 198.51.100.7/32 dev lo
 wait_for "$1" pub -h 198.51.100.7 -p 2883 -t x -m y -q 1
@@ -34,7 +34,7 @@ fn a_listener_waits_for_its_address_while_the_others_serve() {
     let output = command.output().expect("unshare");
     let log = std::fs::read_to_string(place.path().join("log")).unwrap_or_default();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "served\n", "{output:?}\n{log}");
-    assert!(log.contains("The address has come: listener tcp:vpn"), "{log}");
+    assert!(log.contains("address is now available; listener started listener=\"tcp:vpn\""), "{log}");
 }
 
 /// Without any listener the start fails at once, and the service manager tries again.
@@ -43,8 +43,11 @@ fn an_only_listener_without_its_address_ends_the_start() {
     let place = Place::new();
     let config = "[listeners.tcp.vpn]\nbind = '198.51.100.7:2883'\n";
     let _path = write(place.path(), "primer.toml", config);
-    run(&["serve", "--config", &place.arg("primer.toml")]).failed(1, &["is no address of this machine"]);
+    run(&["serve", "--config", &place.arg("primer.toml")]).failed(1, &["use one of this machine's addresses"]);
     // The check only reports the problem, because the address may exist once the broker starts.
     let checked = run(&["config", "check", "--config", &place.arg("primer.toml")]);
-    assert!(checked.text().contains("listener tcp:vpn: 198.51.100.7 is no address of this machine now"), "{checked:?}");
+    assert!(
+        checked.text().contains("listener \"tcp:vpn\": address 198.51.100.7 is not assigned to this machine"),
+        "{checked:?}"
+    );
 }

@@ -21,7 +21,7 @@ fn a_probe_is_not_a_denied_client() {
     for addr in [broker.addr()].into_iter().chain(listeners) {
         for resets in [false, true] {
             let probe = TcpStream::connect(addr).unwrap();
-            let line = format!("A connection from {} ended before it said anything", probe.local_addr().unwrap());
+            let line = format!("closed before any data was received peer={}", probe.local_addr().unwrap());
             let probe = Raw::over(probe);
             if resets {
                 probe.abort_rst();
@@ -39,11 +39,11 @@ fn a_probe_is_not_a_denied_client() {
 fn silence_is_not_denied_and_noise_is() {
     let broker = Launch::new().args(&["--set", "mqtt.connect_timeout=1", "-v"]).start();
     let silent = TcpStream::connect(broker.addr()).unwrap();
-    let _line = broker.wait_for_line(&format!("{} ended before it said anything", silent.local_addr().unwrap()));
+    let _line = broker.wait_for_line(&format!("any data was received peer={}", silent.local_addr().unwrap()));
     assert!(!broker.stderr().contains("denied"), "{}", broker.stderr());
     let mut noisy = Raw::connect(broker.addr());
     noisy.send(b"GET / HTTP/1.1\r\n\r\n");
-    let _line = broker.wait_for_line("denied: this looks like HTTP");
+    let _line = broker.wait_for_line("denied: expected MQTT, but received an HTTP request");
 }
 
 fn lines(broker: &Broker, text: &str) -> usize {

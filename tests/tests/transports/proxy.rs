@@ -36,12 +36,12 @@ fn only_the_proxies_that_are_named_may_say_so() {
     let mut client = Raw::connect(address(&broker, "tcp:behind"));
     client.send(b"PROXY TCP4 127.0.0.1 127.0.0.1 1 1\r\n");
     client.expect_closed();
-    let _line = broker.wait_for_line("none of the proxies");
+    let _line = broker.wait_for_line("not a trusted proxy");
     // On a listener without proxies the header is not valid MQTT.
     let mut client = Raw::connect(broker.addr());
     client.send(&[b"PROXY TCP4 127.0.0.1 127.0.0.1 1 1\r\n", CONNECT].concat());
     client.expect_closed();
-    let _line = broker.wait_for_line("this looks like a PROXY header");
+    let _line = broker.wait_for_line("expected MQTT, but received a PROXY protocol header");
 }
 
 /// The header precedes the TLS handshake, as proxies that pass TLS through send it.

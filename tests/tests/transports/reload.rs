@@ -26,7 +26,7 @@ fn a_certificate_that_changes_is_taken_without_a_word_and_nobody_is_cut() {
     let mut fresh = Authority::new("fresh");
     let new = write(place.path(), "new-ca.pem", &fresh.certificate_pem);
     let _paths = fresh.server(&["localhost"]).write(place.path(), "server");
-    let _line = broker.wait_for_line("serves new certificates");
+    let _line = broker.wait_for_line("reloaded TLS certificates");
     goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", new.to_str().unwrap()]);
     stays_out(&tls);
 
@@ -37,7 +37,7 @@ fn a_certificate_that_changes_is_taken_without_a_word_and_nobody_is_cut() {
 
     // A file that cannot be used is reported in the log, and the previous certificate stays in use.
     std::fs::write(place.path().join("server.pem"), "no certificate").unwrap();
-    let _line = broker.wait_for_line("cannot be used");
+    let _line = broker.wait_for_line("failed to reload TLS certificates");
     goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", new.to_str().unwrap()]);
 }
 
@@ -64,17 +64,17 @@ fn passwords_and_rights_change_with_a_signal_and_nobody_is_cut() {
     };
     assert_ne!(publish("a/1").code, Some(0), "there is no such user yet");
     user("van", "secret");
-    broker.hang_up_and_wait("Reloaded");
+    broker.hang_up_and_wait("reloaded configuration");
     assert_eq!(publish("a/1").code, Some(0));
     assert_eq!(watcher.recv().topic, "a/1");
     write_acl(&place, "user watcher\ntopic read b/#\nuser van\ntopic write b/#\n");
-    broker.hang_up_and_wait("Reloaded");
+    broker.hang_up_and_wait("reloaded configuration");
     assert!(publish("a/1").stderr.to_lowercase().contains("not authori"));
     assert_eq!(publish("b/1").code, Some(0));
     assert_eq!(watcher.recv().topic, "b/1");
 
     write_acl(&place, "user van\ntopic write #\nnonsense\n");
-    broker.hang_up_and_wait("line 3: `nonsense`");
+    broker.hang_up_and_wait("line 3: \"nonsense\"");
     assert!(publish("a/1").stderr.to_lowercase().contains("not authori"), "the old rights hold");
     assert_eq!(publish("b/2").code, Some(0));
     assert_eq!(watcher.recv().topic, "b/2");
@@ -95,7 +95,7 @@ fn a_wrong_configuration_leaves_a_running_broker_as_it_was() {
     goes_through(&broker, &["-p", &broker.port().to_string()]);
     // The log names settings that need a restart.
     let _path = write(place.path(), "primer.toml", "[mqtt]\nemqx_queues = true\n");
-    broker.hang_up_and_wait("mqtt.emqx_queues: false becomes true; it needs a restart");
+    broker.hang_up_and_wait("requires a restart setting=mqtt.emqx_queues change=changed from false to true");
 }
 
 /// A full disk, or an editor in the middle of a write, must not open the broker to everybody.
@@ -104,11 +104,11 @@ fn a_configuration_that_lost_its_users_opens_nothing() {
     let place = Place::new();
     let mut broker = place.serve("[access]\nusers = ['van:secret']\n");
     let _path = write(place.path(), "primer.toml", "");
-    broker.hang_up_and_wait("names no users any more");
+    broker.hang_up_and_wait("has no users");
     let port = broker.port().to_string();
     stays_out(&["-p", &port]);
     let _path = write(place.path(), "primer.toml", "[access]\nallow_anonymous = true\n");
-    broker.hang_up_and_wait("Reloaded");
+    broker.hang_up_and_wait("reloaded configuration");
     goes_through(&broker, &["-p", &port]);
 }
 
@@ -122,7 +122,7 @@ fn a_pipe_in_the_place_of_a_file_is_refused() {
         std::fs::remove_file(place.path().join(name)).unwrap();
         let made = std::process::Command::new("mkfifo").arg(place.path().join(name)).status().unwrap();
         assert!(made.success());
-        broker.hang_up_and_wait("no regular file");
+        broker.hang_up_and_wait("not a regular file");
     }
     goes_through(&broker, &["-p", &broker.port().to_string()]);
     broker.terminate();

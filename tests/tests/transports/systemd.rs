@@ -67,7 +67,7 @@ fn a_socket_that_was_given_is_served() {
     let words = loop {
         let port = std::fs::read_to_string(place.path().join("port")).unwrap_or_default();
         let log = std::fs::read_to_string(place.path().join("log")).unwrap_or_default();
-        if !port.is_empty() && log.contains("(primer.socket), for") {
+        if !port.is_empty() && log.contains("listening for MQTT connections listener=primer.socket ") {
             // The broker opens no other listener, because the service manager has chosen the address.
             assert!(!log.contains(":1883"), "{log}");
             break ["pub".to_owned(), "-p".to_owned(), port];

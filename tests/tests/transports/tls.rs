@@ -82,7 +82,7 @@ fn commands_go_over_tls_with_a_client_certificate() {
     let got = over_tls(&["queue", "get", "jobs"], &certified);
     assert_eq!((got.code, &*got.stdout), (Some(0), "over TLS\n"), "{got:?}");
     let without = over_tls(&["queue", "ls"], &[]);
-    assert!(without.stderr.contains("wants a client certificate"), "{without:?}");
+    assert!(without.stderr.contains("requires a client certificate"), "{without:?}");
     let swapped = over_tls(&["queue", "ls"], &["--cert", &cert, "--cert-key", &authority]);
     assert!(swapped.stderr.contains("--cert-key"), "{swapped:?}");
 }
@@ -121,7 +121,7 @@ fn a_certificate_says_who_a_client_is() {
     let mut foreign = Authority::new("somebody else");
     let _paths = foreign.client("van7", None).write(place.path(), "forged");
     assert_ne!(publish(&certified("forged"), "through/1").code, Some(0));
-    let _line = broker.wait_for_line("TLS:");
+    let _line = broker.wait_for_line("TLS handshake failed:");
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn a_revoked_certificate_counts_no_more() {
     let mut stolen = primer_harness::ran::start(&[&["sub", "-i", "stolen", "-t", "a", "-W", "60"][..], &good].concat());
     let _line = broker.wait_for_line("stolen");
     let _path = write(place.path(), "revoked.pem", &both_revoked);
-    broker.hang_up_and_wait("is not let in any more");
+    broker.hang_up_and_wait("client is no longer authorized to connect");
     stolen.kill().expect("a signal");
     stolen.wait().expect("its end");
 }
@@ -213,9 +213,9 @@ fn what_is_not_tls_is_told_so_in_the_log() {
     let broker = place.serve(PLAIN);
     let mut plain = primer_harness::Raw::connect(address(&broker, "ssl:default"));
     plain.send(b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test");
-    let _line = broker.wait_for_line("TLS:");
+    let _line = broker.wait_for_line("TLS handshake failed:");
     stays_out(&["-h", "localhost", "-p", &broker.port().to_string(), "--cafile", &place.arg("ca.pem")]);
-    let _line = broker.wait_for_line("this looks like TLS");
+    let _line = broker.wait_for_line("expected MQTT, but received a TLS handshake");
 }
 
 /// On a listener that takes user names from certificates, a client without a certificate has no user name, whatever it

@@ -108,11 +108,11 @@ fn one_copy_keeps_the_flag_if_a_subscription_asks() {
     client.expect_no_publish_before_ping();
 }
 
-/// With `mqtt.copy_each_overlap = true` each copy has the QoS and the identifier of its subscription [MQTT-3.3.4-5], and one of
-/// them has the highest QoS [MQTT-3.3.4-2].
+/// With `mqtt.allow_duplicate_messages = true` each copy has the QoS and the identifier of its subscription
+/// [MQTT-3.3.4-5], and one of them has the highest QoS [MQTT-3.3.4-2].
 #[test]
 fn a_copy_for_each_subscription_has_its_qos_and_identifier() {
-    let broker = Broker::with_args(&["--set", "mqtt.copy_each_overlap=true"]);
+    let broker = Broker::with_args(&["--set", "mqtt.allow_duplicate_messages=true"]);
     let mut client = Client::v5(broker.addr(), "each");
     subscribe(&mut client, "each/#", 0, Some(1));
     subscribe(&mut client, "each/+", 2, Some(2));

@@ -106,7 +106,7 @@ fn members_take_turns() {
 /// Sticky: all messages of one publisher go to one member, in order. Different publishers are spread over the members.
 #[test]
 fn sticky_groups_keep_a_publisher_with_one_member() {
-    let broker = Broker::with_args(&["--set", "sessions.share=sticky"]);
+    let broker = Broker::with_args(&["--set", "sessions.share_strategy=sticky"]);
     let mut members: Vec<_> = (0..2).map(|n| Client::v5(broker.addr(), &format!("member-{n}"))).collect();
     for member in &mut members {
         member.subscribe("$share/g/sticky/+", 1);
@@ -320,7 +320,7 @@ fn a_group_without_a_connected_member_keeps_its_messages() {
 /// A sticky group continues with another member when the chosen one is gone.
 #[test]
 fn a_sticky_group_goes_on_when_its_member_is_gone() {
-    let broker = Broker::with_args(&["--set", "sessions.share=sticky"]);
+    let broker = Broker::with_args(&["--set", "sessions.share_strategy=sticky"]);
     let mut members: Vec<_> = (0..3).map(|n| Client::v5(broker.addr(), &format!("member-{n}"))).collect();
     for member in &mut members {
         member.subscribe("$share/g/sticky", 1);

@@ -201,6 +201,6 @@ pub(crate) fn producer(site: &Site, kind: Kind) {
         assert!(producer.output().contains(&format!("RC:{code}")), "{epoch} {number}: {}", producer.output());
     }
     assert_eq!(against(&site.nodes[0], "log read l --raw").text(), "x\nx\nx\n");
-    assert!(site.entrance().wait_for_line("it has to send a new `primer-epoch`").contains("WARN"));
+    assert!(site.entrance().wait_for_line("must send a new `primer-epoch`").contains("WARN"));
     await_sys(site.entrance(), "drops/duplicate", |count| count == 2);
 }

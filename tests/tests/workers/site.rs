@@ -46,7 +46,7 @@ impl Site {
         };
         let site = Self { nodes: seeds.iter().map(start).collect(), version, folder };
         if count > 1 {
-            site.nodes.iter().for_each(|node| drop(node.wait_for_line("Connected to")));
+            site.nodes.iter().for_each(|node| drop(node.wait_for_line("connected to peer")));
         }
         site
     }

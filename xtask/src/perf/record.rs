@@ -30,7 +30,7 @@ pub(super) fn read(document: &str) -> Result<BTreeMap<String, u64>> {
 pub(super) fn write<'n>(document: &str, stamp: &str, counts: impl Iterator<Item = (&'n str, u64)>) -> Result<String> {
     let (before, _, after) = split(document)?;
     let rows: String = counts.map(|(name, count)| format!("| {name} | {} |\n", with_commas(count))).collect();
-    let table = format!("| path | instructions a message delivered |\n|---|---:|\n{rows}");
+    let table = format!("| path | instructions per delivered message |\n|---|---:|\n{rows}");
     Ok(format!("{before}{BEGIN}{table}\nRecorded {stamp}.\n{END}{after}"))
 }
 

@@ -17,6 +17,7 @@ use Allowed::{Anything, These};
 
 /// Allowed dependencies. A new edge is an architecture decision: update `docs/ARCHITECTURE.md` as well.
 const TABLE: &[(&str, Allowed)] = &[
+    ("primer-diagnostic", These(&[])),
     ("primer-sets", These(&[])),
     ("primer-core", These(&["primer-sets"])),
     ("primer-mesh", These(&["primer-core", "primer-sets"])),
@@ -82,6 +83,9 @@ const TABLE: &[(&str, Allowed)] = &[
 /// Crates that only the binary and the tests may use.
 const TOP: &[&str] = &["primer-admin", "primer-cli", "primer-config", "primer-daemon"];
 
+/// Crate that every other crate may use.
+const SHARED: &str = "primer-diagnostic";
+
 /// Location of the table, for error messages.
 const PLACE: &str = "the table is in xtask/src/tidy/edges.rs";
 
@@ -114,7 +118,7 @@ fn check_edge(package: &Package, dependency: &Dependency, allowed: &Allowed) -> 
             .then(|| finding(package, format!("{name} may not be a dev-dependency: it sits on top; {PLACE}")));
     }
     match allowed {
-        These(names) if !names.contains(&name) => {
+        These(names) if !names.contains(&name) && name != SHARED => {
             Some(finding(package, format!("depends on {name}, an edge that the architecture has not; {PLACE}")))
         }
         These(_) | Anything => None,

@@ -6,8 +6,19 @@ use super::Finding;
 use crate::workspace::Package;
 
 /// Folders at the top. Each may use those before it. `docs/ARCHITECTURE.md` lists them in the same order.
-const STACK: [&str; 12] = [
-    "sets", "storage", "primer", "mapping", "broker", "devices", "bridge", "config", "operate", "examples", "tests",
+const STACK: [&str; 13] = [
+    "diagnostic",
+    "sets",
+    "storage",
+    "primer",
+    "mapping",
+    "broker",
+    "devices",
+    "bridge",
+    "config",
+    "operate",
+    "examples",
+    "tests",
     "xtask",
 ];
 

@@ -164,15 +164,15 @@ fn an_empty_file_allows_nothing() {
 fn a_line_that_is_wrong_refuses_the_file_and_says_where_and_what_is_allowed() {
     let deep = format!("topic {}", "a/".repeat(RULE_LEVELS_MAX));
     for (line, words) in [
-        (&b"topics a"[..], &["line 2", "`topics a`", "`user`, `group`, `topic`, `pattern`"][..]),
-        (b"topic", &["line 2", "topic is missing", "readwrite|deny"]),
-        (b"pattern  ", &["topic is missing"]),
+        (&b"topics a"[..], &["line 2", "\"topics a\"", "`user`, `group`, `topic`, `pattern`"][..]),
+        (b"topic", &["line 2", "missing topic", "readwrite|deny"]),
+        (b"pattern  ", &["missing topic"]),
         (b"user", &["line 2", "`user NAME`"]),
-        (b"topic reed a/b", &["line 2", "`topic reed a/b`", "`reed` is no access", "read, write, readwrite or deny"]),
-        (b"topic a/#/b", &["line 2", "'#' that is not the whole last level"]),
-        (b"topic read a+", &["line 2", "'+' that is not a whole level"]),
-        (b"topic read a\xff", &["line 2", "not UTF-8"]),
-        (deep.as_bytes(), &["line 2", "more than 200 levels"]),
+        (b"topic reed a/b", &["line 2", "\"topic reed a/b\"", "got \"reed\"", "read, write, readwrite or deny"]),
+        (b"topic a/#/b", &["line 2", "'#' must occupy an entire level and must be last"]),
+        (b"topic read a+", &["line 2", "'+' must occupy an entire level"]),
+        (b"topic read a\xff", &["line 2", "invalid UTF-8"]),
+        (deep.as_bytes(), &["line 2", "at most 200 levels"]),
     ] {
         let error = Acl::parse(&[b"topic ok\n", line, b"\ntopic fine\n"].concat()).unwrap_err().to_string();
         for word in words {

@@ -19,16 +19,16 @@ const RULE_FIELDS: [&str; 6] = ["permission", "action", "topic", "topics", "qos"
 pub(super) fn read(issuer: Issuer, claims: &Map<String, Value>) -> Result<Grant, GrantError> {
     let mut grant = Grant::new(issuer);
     if let Some(value) = field(claims, "is_superuser") {
-        grant.is_superuser = boolean(value).ok_or(Field("`is_superuser` is neither true nor false"))?;
+        grant.is_superuser = boolean(value).ok_or(Field("`is_superuser` must be true or false"))?;
     }
     grant.attributes = field(claims, "client_attrs").map(attributes).transpose()?.unwrap_or_default();
-    let groups = texts(field(claims, "groups")).ok_or(Field("`groups` is not a list of names"))?;
+    let groups = texts(field(claims, "groups")).ok_or(Field("`groups` must be a list of strings"))?;
     grant.groups = groups.into_iter().map(str::to_owned).chain(grant.attributes.get("group").cloned()).collect();
     (grant.rules, grant.is_complete) = match field(claims, "acl") {
         None => (None, false),
         Some(Value::Array(list)) => (Some(ordered_rules(list)?), false),
         Some(Value::Object(lists)) => (Some(allowed_topics(lists)?), true),
-        Some(_) => return Err(Field("`acl` is neither a list of rules nor an object with pub, sub and all")),
+        Some(_) => return Err(Field("`acl` must be a list of rules or an object with `pub`, `sub` or `all`")),
     };
     let is_small = grant.rules.as_ref().map_or(0, Vec::len) <= GRANT_RULES_MAX && grant.bytes() <= GRANT_BYTES_MAX;
     if is_small { Ok(grant) } else { Err(GrantError::TooLarge) }
@@ -72,17 +72,17 @@ fn boolean(value: &Value) -> Option<bool> {
 }
 
 fn attributes(value: &Value) -> Result<BTreeMap<String, String>, GrantError> {
-    let all = value.as_object().ok_or(Field("`client_attrs` is not an object"))?;
+    let all = value.as_object().ok_or(Field("`client_attrs` must be an object"))?;
     let pairs = all.iter().map(|(name, value)| Some((name.clone(), scalar(value)?)));
-    pairs.collect::<Option<_>>().ok_or(Field("a value in `client_attrs` is not a text"))
+    pairs.collect::<Option<_>>().ok_or(Field("`client_attrs` values must be strings, numbers or booleans"))
 }
 
 /// Reads the form of EMQX before 5.5: lists of allowed topics.
 fn allowed_topics(lists: &Map<String, Value>) -> Result<Vec<GrantRule>, GrantError> {
     let mut rules = Vec::new();
     for name in lists.keys() {
-        let action = operation(name).ok_or(Field("`acl` has a field other than pub, sub and all"))?;
-        for topic in texts(field(lists, name)).ok_or(Field("a topic in `acl` is not a text"))? {
+        let action = operation(name).ok_or(Field("unknown field in `acl`, expected `pub`, `sub` or `all`"))?;
+        for topic in texts(field(lists, name)).ok_or(Field("topics in `acl` must be strings"))? {
             rules.push(rule(true, action, topic)?);
         }
     }
@@ -93,25 +93,25 @@ fn allowed_topics(lists: &Map<String, Value>) -> Result<Vec<GrantRule>, GrantErr
 fn ordered_rules(list: &[Value]) -> Result<Vec<GrantRule>, GrantError> {
     let mut rules = Vec::new();
     for item in list {
-        let item = item.as_object().ok_or(Field("a rule in `acl` is not an object"))?;
+        let item = item.as_object().ok_or(Field("each rule in `acl` must be an object"))?;
         if item.keys().any(|name| !RULE_FIELDS.contains(&name.as_str())) {
-            return Err(Field("a rule in `acl` has a field other than permission, action, topic, qos and retain"));
+            return Err(Field("unknown field in `acl` rule, expected permission, action, topic, qos or retain"));
         }
         let word = |name| field(item, name).and_then(Value::as_str);
         let allows = match word("permission") {
             Some("allow") => true,
             Some("deny") => false,
-            _ => return Err(Field("the permission of a rule in `acl` is neither allow nor deny")),
+            _ => return Err(Field("`permission` in an `acl` rule must be allow or deny")),
         };
         let action = word("action").and_then(operation);
-        let action = action.ok_or(Field("the action of a rule in `acl` is not publish, subscribe or all"))?;
+        let action = action.ok_or(Field("`action` in an `acl` rule must be publish, subscribe or all"))?;
         let qos_bits = field(item, "qos").map(qos_bits).transpose()?.filter(|bits| *bits != 0b111);
         let retain = field(item, "retain").filter(|value| *value != "all");
-        let retain = retain.map(|value| boolean(value).ok_or(Field("`retain` of a rule is neither true nor false")));
+        let retain = retain.map(|value| boolean(value).ok_or(Field("`retain` in an `acl` rule must be true or false")));
         let retain = retain.transpose()?;
         let topics =
             texts(field(item, "topic")).zip(texts(field(item, "topics"))).map(|(one, more)| [one, more].concat());
-        for topic in topics.filter(|all| !all.is_empty()).ok_or(Field("a rule in `acl` has no topic"))? {
+        for topic in topics.filter(|all| !all.is_empty()).ok_or(Field("each rule in `acl` must have a topic"))? {
             rules.push(GrantRule { qos_bits, retain, ..rule(allows, action, topic)? });
         }
     }
@@ -131,16 +131,16 @@ fn qos_bits(value: &Value) -> Result<u8, GrantError> {
     let levels: Vec<String> = items(value).iter().map(|item| scalar(item).unwrap_or_default()).collect();
     let bit = |level: &str| level.trim().parse::<u8>().ok().filter(|level| *level <= 2).map(|level| 1 << level);
     let bits = levels.iter().flat_map(|text| text.split(',')).try_fold(0_u8, |bits, level| Some(bits | bit(level)?));
-    bits.filter(|bits| *bits != 0).ok_or(Field("`qos` of a rule is not a list of 0, 1 and 2"))
+    bits.filter(|bits| *bits != 0).ok_or(Field("`qos` in an `acl` rule must be 0, 1, 2 or a list of these values"))
 }
 
 fn rule(allows: bool, action: Operation, text: &str) -> Result<GrantRule, GrantError> {
     let (filter, is_literal) = text.strip_prefix("eq ").map_or((text, false), |filter| (filter, true));
-    topic::check_filter(filter).map_err(|_| Field("a topic in `acl` is not a valid topic filter"))?;
+    topic::check_filter(filter).map_err(|_| Field("invalid topic filter in `acl`"))?;
     let mut rest = filter;
     while let Some((_, name, after)) = placeholder(rest).filter(|_| !is_literal) {
         if !matches!(name, "clientid" | "username") && !name.starts_with(ATTRIBUTE) {
-            return Err(Field("a placeholder in `acl` is not clientid, username or client_attrs.NAME"));
+            return Err(Field("unknown placeholder in `acl`, expected clientid, username or client_attrs.NAME"));
         }
         rest = after;
     }

@@ -75,19 +75,19 @@ impl Kind {
 #[non_exhaustive]
 pub enum HashError {
     /// The text does not begin with `$`, so it is a plain-text password.
-    #[error("the password is not hashed")]
+    #[error("password is not hashed")]
     Plain,
     /// The text begins with `$`, but the algorithm is unknown.
-    #[error("the hash is of an unknown kind: $6$, $7$ and $argon2id$ are known")]
+    #[error("unsupported password hash type, expected $6$, $7$ or $argon2id$")]
     Unknown,
     /// A part is missing or invalid.
-    #[error("the hash is damaged: {0}")]
+    #[error("malformed password hash: {0}")]
     Damaged(&'static str),
     /// Checking the hash would take too much time or memory.
-    #[error("the hash asks for {0}")]
+    #[error("password hash parameter out of range: {0}")]
     Absurd(String),
     /// Argon2 returned an error.
-    #[error("the password cannot be hashed: {0}")]
+    #[error("failed to hash password: {0}")]
     Failed(String),
 }
 
@@ -122,7 +122,7 @@ impl Hash {
         let (kind, rest) = match id {
             "6" => (Kind::Sha512, rest),
             "7" | "sha512" => {
-                let (iterations, rest) = rest.split_once('$').ok_or(HashError::Damaged("it ends too early"))?;
+                let (iterations, rest) = rest.split_once('$').ok_or(HashError::Damaged("unexpected end of input"))?;
                 let iterations = number(iterations, "iterations", ITERATIONS_MAX)?;
                 (Kind::Pbkdf2 { iterations }, rest)
             }
@@ -130,9 +130,9 @@ impl Hash {
             _ => return Err(HashError::Unknown),
         };
         check_kind(kind)?;
-        let (salt, hash) = rest.split_once('$').ok_or(HashError::Damaged("it ends too early"))?;
-        let salt = LENIENT.decode(salt).map_err(|_| HashError::Damaged("its salt is no base64"))?;
-        let hash = LENIENT.decode(hash).map_err(|_| HashError::Damaged("its last part is no base64"))?;
+        let (salt, hash) = rest.split_once('$').ok_or(HashError::Damaged("unexpected end of input"))?;
+        let salt = LENIENT.decode(salt).map_err(|_| HashError::Damaged("salt is not valid base64"))?;
+        let hash = LENIENT.decode(hash).map_err(|_| HashError::Damaged("digest is not valid base64"))?;
         check_salt(&salt)?;
         let is_whole = match kind {
             Kind::Pbkdf2 { .. } if id == "sha512" => (SHA512_BYTES / 2..=SHA512_BYTES).contains(&hash.len()),
@@ -143,7 +143,7 @@ impl Hash {
             }
         };
         if !is_whole {
-            return Err(HashError::Damaged("a part of it has the wrong length"));
+            return Err(HashError::Damaged("invalid salt or digest length"));
         }
         Ok(Self { kind, salt: salt.into(), hash: hash.into() })
     }
@@ -199,41 +199,43 @@ impl fmt::Debug for Hash {
 
 /// Parses `v=19$m=..,t=..,p=..`, and returns the remaining text.
 fn argon2id(rest: &str) -> Result<(Kind, &str), HashError> {
-    let rest = rest.strip_prefix("v=19$").ok_or(HashError::Damaged("it is not of Argon2's version 19"))?;
-    let (numbers, rest) = rest.split_once('$').ok_or(HashError::Damaged("it ends too early"))?;
+    let rest = rest.strip_prefix("v=19$").ok_or(HashError::Damaged("Argon2 version must be 19"))?;
+    let (numbers, rest) = rest.split_once('$').ok_or(HashError::Damaged("unexpected end of input"))?;
     let mut memory_kib = None;
     let mut passes = None;
     let mut lanes = None;
     for part in numbers.split(',') {
         let (place, text, what, max) = match part.split_once('=') {
-            Some(("m", text)) => (&mut memory_kib, text, "KiB of memory", ARGON2_MEMORY_KIB_MAX),
+            Some(("m", text)) => (&mut memory_kib, text, "memory (KiB)", ARGON2_MEMORY_KIB_MAX),
             Some(("t", text)) => (&mut passes, text, "passes", ARGON2_PASSES_MAX),
             Some(("p", text)) => (&mut lanes, text, "lanes", ARGON2_LANES_MAX),
-            _ => return Err(HashError::Damaged("its parameters are not m, t and p")),
+            _ => return Err(HashError::Damaged("Argon2 parameters must be m, t and p")),
         };
         if place.replace(number(text, what, max)?).is_some() {
-            return Err(HashError::Damaged("its parameters are not m, t and p"));
+            return Err(HashError::Damaged("Argon2 parameters must be m, t and p"));
         }
     }
     match (memory_kib, passes, lanes) {
         (Some(memory_kib), Some(passes), Some(lanes)) => Ok((Kind::Argon2id { memory_kib, passes, lanes }, rest)),
-        _ => Err(HashError::Damaged("its parameters are not m, t and p")),
+        _ => Err(HashError::Damaged("Argon2 parameters must be m, t and p")),
     }
 }
 
 /// Parses a number. A number too large for its type is reported as above `max`.
 fn number(text: &str, what: &'static str, max: u32) -> Result<u32, HashError> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(HashError::Damaged("a number in it is none"));
+        return Err(HashError::Damaged("invalid numeric parameter"));
     }
-    text.parse().map_err(|_| HashError::Absurd(format!("{text} {what}, and may ask for {max}")))
+    text.parse().map_err(|_| HashError::Absurd(format!("{what} must be at most {max}, got {text}")))
 }
 
 /// Checks that the parameters are in their ranges.
 fn check_kind(kind: Kind) -> Result<(), HashError> {
     let within = |number: u32, what: &str, min: u32, max: u32| {
         let is_within = (min..=max).contains(&number);
-        is_within.then_some(()).ok_or_else(|| HashError::Absurd(format!("{number} {what}: {min} to {max} are allowed")))
+        is_within
+            .then_some(())
+            .ok_or_else(|| HashError::Absurd(format!("{what} must be between {min} and {max}, got {number}")))
     };
     match kind {
         Kind::Sha512 => Ok(()),
@@ -241,14 +243,14 @@ fn check_kind(kind: Kind) -> Result<(), HashError> {
         Kind::Argon2id { memory_kib, passes, lanes } => {
             within(passes, "passes", 1, ARGON2_PASSES_MAX)?;
             within(lanes, "lanes", 1, ARGON2_LANES_MAX)?;
-            within(memory_kib, "KiB of memory", 8 * lanes, ARGON2_MEMORY_KIB_MAX)
+            within(memory_kib, "memory (KiB)", 8 * lanes, ARGON2_MEMORY_KIB_MAX)
         }
     }
 }
 
 fn check_salt(salt: &[u8]) -> Result<(), HashError> {
     if salt.is_empty() || salt.len() > SALT_BYTES_MAX {
-        return Err(HashError::Damaged("a part of it has the wrong length"));
+        return Err(HashError::Damaged("invalid salt length"));
     }
     Ok(())
 }
@@ -348,30 +350,30 @@ mod tests {
         for (text, why) in [
             ("secret", "not hashed"),
             ("", "not hashed"),
-            ("$", "unknown kind"),
-            ("$5$abc$def", "unknown kind"),
-            ("$2b$12$abc", "unknown kind"),
-            ("$argon2i$v=19$m=16,t=1,p=1$c29tZXNhbHQ$AAAA", "unknown kind"),
-            ("$6$abcd", "too early"),
-            ("$6$a!cd$AAAA", "salt is no base64"),
-            ("$6$abcd$A!AA", "last part is no base64"),
-            ("$6$abcd$AAAA", "wrong length"),
-            ("$6$$AAAA", "wrong length"),
-            (&format!("$6${long}AAAA$AAAA"), "wrong length"),
-            ("$7$101", "too early"),
-            ("$7$-1$abcd$AAAA", "a number in it is none"),
-            ("$7$0$abcd$AAAA", "0 iterations"),
-            ("$7$10000001$abcd$AAAA", "10000001 iterations"),
-            ("$7$99999999999999$abcd$AAAA", "99999999999999 iterations"),
-            ("$argon2id$v=16$m=16,t=1,p=1$c29tZXNhbHQ$AAAA", "version 19"),
+            ("$", "unsupported password hash type"),
+            ("$5$abc$def", "unsupported password hash type"),
+            ("$2b$12$abc", "unsupported password hash type"),
+            ("$argon2i$v=19$m=16,t=1,p=1$c29tZXNhbHQ$AAAA", "unsupported password hash type"),
+            ("$6$abcd", "unexpected end of input"),
+            ("$6$a!cd$AAAA", "salt is not valid base64"),
+            ("$6$abcd$A!AA", "digest is not valid base64"),
+            ("$6$abcd$AAAA", "or digest length"),
+            ("$6$$AAAA", "invalid salt length"),
+            (&format!("$6${long}AAAA$AAAA"), "invalid salt length"),
+            ("$7$101", "unexpected end of input"),
+            ("$7$-1$abcd$AAAA", "invalid numeric parameter"),
+            ("$7$0$abcd$AAAA", "iterations must be between 1 and 10000000, got 0"),
+            ("$7$10000001$abcd$AAAA", "iterations must be between 1 and 10000000, got 10000001"),
+            ("$7$99999999999999$abcd$AAAA", "iterations must be at most 10000000, got 99999999999999"),
+            ("$argon2id$v=16$m=16,t=1,p=1$c29tZXNhbHQ$AAAA", "version must be 19"),
             ("$argon2id$v=19$m=16,t=1$c29tZXNhbHQ$AAAA", "m, t and p"),
             ("$argon2id$v=19$m=16,t=1,p=1,m=16$c29tZXNhbHQ$AAAA", "m, t and p"),
-            ("$argon2id$v=19$m=1048577,t=1,p=1$c29tZXNhbHQ$AAAA", "1048577 KiB"),
-            ("$argon2id$v=19$m=7,t=1,p=1$c29tZXNhbHQ$AAAA", "7 KiB"),
-            ("$argon2id$v=19$m=16,t=101,p=1$c29tZXNhbHQ$AAAA", "101 passes"),
-            ("$argon2id$v=19$m=1024,t=1,p=65$c29tZXNhbHQ$AAAA", "65 lanes"),
-            ("$argon2id$v=19$m=16,t=1,p=1$c29tZXNhbHQ$AAAA", "wrong length"),
-            ("$argon2id$v=19$m=16,t=1,p=1$c29t$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc", "wrong length"),
+            ("$argon2id$v=19$m=1048577,t=1,p=1$c29tZXNhbHQ$AAAA", "(KiB) must be between 8 and 1048576, got 1048577"),
+            ("$argon2id$v=19$m=7,t=1,p=1$c29tZXNhbHQ$AAAA", "(KiB) must be between 8 and 1048576, got 7"),
+            ("$argon2id$v=19$m=16,t=101,p=1$c29tZXNhbHQ$AAAA", "passes must be between 1 and 100, got 101"),
+            ("$argon2id$v=19$m=1024,t=1,p=65$c29tZXNhbHQ$AAAA", "lanes must be between 1 and 64, got 65"),
+            ("$argon2id$v=19$m=16,t=1,p=1$c29tZXNhbHQ$AAAA", "or digest length"),
+            ("$argon2id$v=19$m=16,t=1,p=1$c29t$CTFhFdXPJO1aFaMaO6Mm5c8y7cJHAph8ArZWb2GRPPc", "or digest length"),
         ] {
             let error = Hash::parse(text).unwrap_err().to_string();
             assert!(error.contains(why), "{text}: {error}");

@@ -52,8 +52,8 @@ fn the_first_matching_rule_of_a_list_decides_and_the_file_decides_the_rest() {
     }
     let readings = ["e/#", "e/1", "t/+", "t/3", "vault"].map(|filter| both.reading(filter).unwrap());
     assert_eq!(readings, [Reading::All, Reading::None, Reading::Some, Reading::None, Reading::None]);
-    assert_eq!(both.explain("t/3", true).unwrap(), "a rule from the token: deny all t/3");
-    assert_eq!(alone.explain("x", false).unwrap(), "no rule from the token lets the client read it");
+    assert_eq!(both.explain("t/3", true).unwrap(), "rule from the token: deny all t/3");
+    assert_eq!(alone.explain("x", false).unwrap(), "no rule from the token grants read access");
     assert_eq!([both.explain("vault", true), both.explain("x", true)], [None, None]);
 }
 

@@ -2,86 +2,93 @@
 
 use std::path::Path;
 
+use primer_diagnostic::Diagnostic;
 use rustls::{AlertDescription, CertificateError, Error, InconsistentKeys};
 
 /// Error of webpki without a variant in rustls, which passes it on as text. Hastily made certificates cause it.
 const AUTHORITY: &str = "CaUsedAsEndEntity";
 
-/// Describes why TLS with the broker failed, with a remedy.
-pub(crate) fn describe(error: &Error) -> String {
+/// Hint for a server that does not seem to use TLS.
+pub(super) const CHECK_PORT: &str = "check that the server uses TLS on this port";
+
+/// Describes why TLS with the server failed, with a hint.
+pub(crate) fn describe(error: &Error) -> Diagnostic {
     match error {
-        Error::InvalidCertificate(why) => format!("the broker's certificate {}", certificate(why)),
+        Error::InvalidCertificate(why) => certificate("server certificate", why),
         Error::AlertReceived(received) => alert(*received),
-        Error::InvalidMessage(_) => "it does not speak TLS: is this the port for TLS?".to_owned(),
+        Error::InvalidMessage(_) => Diagnostic::new("server sent an invalid TLS response").with_hint(CHECK_PORT),
         Error::PeerIncompatible(_) => {
-            "it has no TLS version, cipher or signature in common with this client (--tls-version, --ciphers)"
-                .to_owned()
+            Diagnostic::new("no TLS version, cipher suite or signature algorithm in common with the server")
+                .with_hint("check `--tls-version` and `--ciphers`")
         }
         Error::PeerMisbehaved(_) | Error::InappropriateMessage { .. } | Error::InappropriateHandshakeMessage { .. } => {
-            "it breaks the rules of TLS".to_owned()
+            "server violated the TLS protocol".into()
         }
-        Error::NoCertificatesPresented => "the broker shows no certificate".to_owned(),
-        other => other.to_string(),
+        Error::NoCertificatesPresented => "server did not present a certificate".into(),
+        other => other.to_string().into(),
     }
 }
 
 /// Describes why `--cert` and `--key` cannot be used.
-pub(super) fn own(error: &Error, cert: &Path, key: &Path) -> String {
+pub(super) fn own(error: &Error, cert: &Path, key: &Path) -> Diagnostic {
     let cert = cert.display();
     let key = key.display();
     match error {
         Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-            format!("--key {key}: it is not the key of the certificate --cert {cert}")
+            format!("`--key` {key} does not match the certificate in `--cert` {cert}").into()
         }
-        Error::InvalidCertificate(why) => format!("--cert {cert}: the certificate {}", certificate(why)),
-        other => format!("--cert {cert} and --key {key}: {}", describe(other)),
+        Error::InvalidCertificate(why) => certificate("certificate", why).context(format!("invalid `--cert` {cert}")),
+        other => describe(other).context(format!("failed to load `--cert` {cert} and `--key` {key}")),
     }
 }
 
 /// Describes why a certificate of `--cafile` cannot be used.
-pub(super) fn authority(error: &Error) -> String {
+pub(super) fn authority(error: &Error) -> Diagnostic {
     match error {
-        Error::InvalidCertificate(why) => format!("a certificate in it {}", certificate(why)),
-        other => format!("a certificate in it cannot be used: {other}"),
+        Error::InvalidCertificate(why) => certificate("CA certificate", why),
+        other => format!("failed to load CA certificate: {other}").into(),
     }
 }
 
-/// Describes the fault of a certificate; the text continues a sentence that begins with "the certificate".
-fn certificate(why: &CertificateError) -> String {
+/// Describes what is wrong with a certificate. `subject` names it, as in "server certificate".
+fn certificate(subject: &str, why: &CertificateError) -> Diagnostic {
     #[expect(deprecated, reason = "rustls still gives the kind without a context")]
-    let says = match why {
-        CertificateError::BadEncoding => "cannot be read: it is damaged",
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired",
+    let (problem, hint) = match why {
+        CertificateError::BadEncoding => ("is malformed", None),
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => ("has expired", None),
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "is not valid yet: is the clock of this machine right?"
+            ("is not valid yet", Some("check the system clock"))
         }
-        CertificateError::Revoked => "was revoked by its authority",
+        CertificateError::Revoked => ("has been revoked", None),
         // A bad signature means another authority with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is not of an authority that is trusted here: name that with --cafile"
+            ("is not signed by a trusted CA", Some("specify the CA certificate with `--cafile`"))
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            return other_name(&expected.to_str(), presented.is_empty());
+            return other_name(subject, &expected.to_str(), presented.is_empty());
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "is not for servers: its extendedKeyUsage has no serverAuth"
+            ("does not include serverAuth in its extendedKeyUsage", None)
         }
-        CertificateError::UnhandledCriticalExtension => "has a critical extension that this client does not know",
+        CertificateError::UnhandledCriticalExtension => ("has an unsupported critical extension", None),
         CertificateError::UnsupportedSignatureAlgorithm
         | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "is signed in a way that this client does not take: have its authority sign with SHA-256 or better"
+            ("uses an unsupported signature algorithm", Some("reissue the certificate with SHA-256 or stronger"))
         }
         CertificateError::Other(other) => match &*other.to_string() {
-            AUTHORITY => {
-                "is an authority's certificate (CA:TRUE) used as a server's: make it with \
-                 -addext basicConstraints=CA:FALSE, or name this very certificate with --cafile"
-            }
-            name => return format!("cannot be used here ({})", spaced(name)),
+            AUTHORITY => (
+                "is a CA certificate (CA:TRUE)",
+                Some(
+                    "reissue the certificate with `-addext basicConstraints=CA:FALSE`, or trust it directly with \
+                     `--cafile`",
+                ),
+            ),
+            name => return format!("{subject} is invalid: {}", spaced(name)).into(),
         },
-        other => return format!("cannot be used here ({})", spaced(&format!("{other:?}"))),
+        other => return format!("{subject} is invalid: {}", spaced(&format!("{other:?}"))).into(),
     };
-    says.to_owned()
+    Diagnostic { message: format!("{subject} {problem}"), hint: hint.map(str::to_owned) }
 }
 
 /// Returns true if the only fault is the use of an authority's certificate. webpki has checked the dates before.
@@ -89,47 +96,52 @@ pub(super) fn is_authority(error: &Error) -> bool {
     matches!(error, Error::InvalidCertificate(CertificateError::Other(other)) if other.to_string() == AUTHORITY)
 }
 
-fn other_name(host: &str, has_none: bool) -> String {
+fn other_name(subject: &str, host: &str, has_none: bool) -> Diagnostic {
+    const SKIP: &str = "or skip host name verification with `--insecure`";
     let kind = if host.parse::<std::net::IpAddr>().is_ok() { "IP" } else { "DNS" };
     if has_none {
-        format!(
-            "has no subjectAltName, and its common name is not {host:?}: make it with \
-             -addext subjectAltName={kind}:{host}, or connect with --insecure"
-        )
+        Diagnostic::new(format!("{subject} has no subjectAltName, and its common name does not match {host:?}"))
+            .with_hint(format!("reissue the certificate with `-addext subjectAltName={kind}:{host}`, {SKIP}"))
     } else {
-        format!("is not for the name {host:?}: connect by its name, or with --insecure")
+        Diagnostic::new(format!("{subject} is not valid for {host:?}"))
+            .with_hint(format!("connect using a host name from the certificate, {SKIP}"))
     }
 }
 
-/// Describes the alert with which the broker ended TLS.
-fn alert(alert: AlertDescription) -> String {
-    let says = match alert {
+/// Describes the alert with which the server ended TLS.
+fn alert(alert: AlertDescription) -> Diagnostic {
+    const CHECK_CERT: Option<&str> = Some("check the certificate specified with `--cert`");
+    let (message, hint) = match alert {
         AlertDescription::CertificateRequired | AlertDescription::NoCertificate => {
-            "the broker wants a client certificate: --cert and --key"
+            ("server requires a client certificate", Some("specify one with `--cert` and `--key`"))
         }
-        AlertDescription::UnknownCA => "the broker does not trust the authority of the client certificate (--cert)",
+        AlertDescription::UnknownCA => ("server does not trust the CA that issued the client certificate", CHECK_CERT),
         // Servers send this alert for a wrong signature.
-        AlertDescription::DecryptError => {
-            "the broker does not take the client certificate (--cert): it is of another authority of the same name"
-        }
-        AlertDescription::CertificateExpired => "the broker says that the client certificate (--cert) has expired",
-        AlertDescription::CertificateRevoked => "the broker says that the client certificate (--cert) was revoked",
+        AlertDescription::DecryptError => (
+            "server could not verify the client certificate's signature",
+            Some("the certificate in `--cert` may have been issued by a different CA with the same name"),
+        ),
+        AlertDescription::CertificateExpired => ("server rejected the client certificate as expired", CHECK_CERT),
+        AlertDescription::CertificateRevoked => ("server rejected the client certificate as revoked", CHECK_CERT),
         AlertDescription::CertificateUnknown
         | AlertDescription::BadCertificate
-        | AlertDescription::UnsupportedCertificate => "the broker does not take the client certificate (--cert)",
-        AlertDescription::AccessDenied => "the broker does not let this client certificate in (--cert)",
-        AlertDescription::HandshakeFailure => {
-            "the broker refuses: it takes none of the ciphers (--ciphers), or wants a client certificate \
-             (--cert and --key)"
+        | AlertDescription::UnsupportedCertificate => ("server rejected the client certificate", CHECK_CERT),
+        AlertDescription::AccessDenied => ("server denied access for the client certificate", CHECK_CERT),
+        AlertDescription::HandshakeFailure => (
+            "server rejected the handshake",
+            Some("the server may require different `--ciphers`, or a client certificate (`--cert` and `--key`)"),
+        ),
+        AlertDescription::ProtocolVersion => (
+            "server does not support any of the offered TLS versions",
+            Some("the server may only support an older version of TLS"),
+        ),
+        AlertDescription::NoApplicationProtocol => {
+            ("server does not support the requested ALPN protocol", Some("check `--tls-alpn`"))
         }
-        AlertDescription::ProtocolVersion => {
-            "the broker takes none of the TLS versions: it may only speak an older one"
-        }
-        AlertDescription::NoApplicationProtocol => "the broker does not know the protocol of --tls-alpn",
-        AlertDescription::UnrecognisedName => "the broker does not know itself by this name (-h)",
-        other => return format!("the broker ended it, and says: {}", spaced(&format!("{other:?}"))),
+        AlertDescription::UnrecognisedName => ("server does not recognize the requested host name (SNI)", None),
+        other => return format!("server sent a fatal TLS alert: {}", spaced(&format!("{other:?}"))).into(),
     };
-    says.to_owned()
+    Diagnostic { message: message.to_owned(), hint: hint.map(str::to_owned) }
 }
 
 /// Splits a name of the source into words: "InternalError" becomes "internal error".
@@ -151,14 +163,20 @@ mod tests {
     #[test]
     fn alerts_are_said_in_words() {
         for (received, says) in [
-            (AlertDescription::CertificateRequired, "the broker wants a client certificate: --cert and --key"),
-            (AlertDescription::CertificateUnknown, "does not take the client certificate (--cert)"),
-            (AlertDescription::CertificateExpired, "the client certificate (--cert) has expired"),
-            (AlertDescription::UnknownCA, "does not trust the authority of the client certificate (--cert)"),
+            (
+                AlertDescription::CertificateRequired,
+                "server requires a client certificate (hint: specify one with `--cert` and `--key`)",
+            ),
+            (
+                AlertDescription::CertificateUnknown,
+                "rejected the client certificate (hint: check the certificate specified with `--cert`)",
+            ),
+            (AlertDescription::CertificateExpired, "rejected the client certificate as expired"),
+            (AlertDescription::UnknownCA, "does not trust the CA that issued the client certificate"),
             (AlertDescription::HandshakeFailure, "--ciphers"),
-            (AlertDescription::InternalError, "the broker ended it, and says: internal error"),
+            (AlertDescription::InternalError, "server sent a fatal TLS alert: internal error"),
         ] {
-            let why = describe(&Error::AlertReceived(received));
+            let why = crate::tests::with_hint(describe(&Error::AlertReceived(received)));
             assert!(why.contains(says), "no {says:?} in {why}");
         }
     }
@@ -166,8 +184,8 @@ mod tests {
     #[test]
     fn what_is_not_known_is_still_in_words() {
         let why = describe(&Error::InvalidCertificate(CertificateError::UnknownRevocationStatus));
-        assert_eq!(why, "the broker's certificate cannot be used here (unknown revocation status)");
+        assert_eq!(why.message, "server certificate is invalid: unknown revocation status");
         let misbehaved = rustls::PeerMisbehaved::TooMuchEarlyDataReceived;
-        assert_eq!(describe(&Error::PeerMisbehaved(misbehaved)), "it breaks the rules of TLS");
+        assert_eq!(describe(&Error::PeerMisbehaved(misbehaved)).message, "server violated the TLS protocol");
     }
 }

@@ -16,7 +16,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::open;
+use crate::{open, tests::with_hint};
 
 /// A server, with a folder of certificates for the server and its client.
 struct Rig {
@@ -96,10 +96,10 @@ async fn alone(test: &str, change: impl FnOnce(&mut CertificateParams)) -> Rig {
 
 /// Returns the server's greeting, or the reason why the connection failed.
 async fn greet(server: &Server) -> Result<String, String> {
-    let config = config(server).map_err(|error| error.to_string())?;
-    let mut link = open(server, config.as_ref()).await.map_err(|error| error.to_string())?;
+    let config = config(server).map_err(with_hint)?;
+    let mut link = open(server, config.as_ref()).await.map_err(with_hint)?;
     let mut text = String::new();
-    link.read_to_string(&mut text).await.map_err(|error| crate::reason(&error))?;
+    link.read_to_string(&mut text).await.map_err(|error| with_hint(crate::reason(&error)))?;
     Ok(text)
 }
 
@@ -119,7 +119,7 @@ async fn a_server_of_a_trusted_authority_is_connected_to() {
 async fn a_certificate_for_another_name_is_refused_and_insecure_accepts_it() {
     let mut rig = rig("name", "elsewhere.example", false).await;
     let why = greet(&rig.server).await.expect_err("another name");
-    assert!(why.contains("not for the name \"localhost\"") && why.contains("--insecure"), "{why}");
+    assert!(why.contains("not valid for \"localhost\"") && why.contains("--insecure"), "{why}");
     rig.server.tls.insecure = true;
     assert_eq!(greet(&rig.server).await.as_deref(), Ok("hi"));
 }
@@ -132,7 +132,7 @@ async fn insecure_still_wants_a_trusted_authority() {
     for insecure in [false, true] {
         rig.server.tls.insecure = insecure;
         let why = greet(&rig.server).await.expect_err("another authority");
-        assert!(why.contains("name that with --cafile"), "{insecure}: {why}");
+        assert!(why.contains("specify the CA certificate with `--cafile`"), "{insecure}: {why}");
     }
 }
 
@@ -140,7 +140,7 @@ async fn insecure_still_wants_a_trusted_authority() {
 async fn a_client_shows_its_certificate() {
     let mut rig = rig("client", "localhost", true).await;
     let why = greet(&rig.server).await.expect_err("no certificate");
-    assert_eq!(why, "the broker wants a client certificate: --cert and --key");
+    assert_eq!(why, "server requires a client certificate (hint: specify one with `--cert` and `--key`)");
     rig.server.tls.cert = Some(rig.folder.file("client.pem"));
     rig.server.tls.key = Some(rig.folder.file("client.key"));
     assert_eq!(greet(&rig.server).await.as_deref(), Ok("hi"));
@@ -153,7 +153,7 @@ async fn a_client_of_another_authority_is_told_so() {
     rig.server.tls.cert = Some(other.folder.file("client.pem"));
     rig.server.tls.key = Some(other.folder.file("client.key"));
     let why = greet(&rig.server).await.expect_err("another authority");
-    assert!(why.contains("the client certificate (--cert): it is of another authority of the same name"), "{why}");
+    assert!(why.contains("`--cert` may have been issued by a different CA with the same name"), "{why}");
 }
 
 #[tokio::test]
@@ -162,7 +162,7 @@ async fn a_self_signed_certificate_of_the_cafile_is_taken() {
     assert_eq!(greet(&rig.server).await.as_deref(), Ok("hi"));
     rig.server.host = Some("127.0.0.1".to_owned());
     let why = greet(&rig.server).await.expect_err("another name");
-    assert!(why.contains("the broker's certificate is not for the name \"127.0.0.1\""), "{why}");
+    assert!(why.contains("server certificate is not valid for \"127.0.0.1\""), "{why}");
     rig.server.tls.insecure = true;
     assert_eq!(greet(&rig.server).await.as_deref(), Ok("hi"));
 }
@@ -175,10 +175,7 @@ async fn a_self_signed_certificate_that_is_not_in_the_cafile_is_refused() {
     for insecure in [false, true] {
         rig.server.tls.insecure = insecure;
         let why = greet(&rig.server).await.expect_err("another certificate of the same name");
-        assert!(
-            why.contains("is an authority's certificate (CA:TRUE) used as a server's: make it with -addext"),
-            "{why}"
-        );
+        assert!(why.contains("is a CA certificate (CA:TRUE) (hint: reissue the certificate with `-addext"), "{why}");
     }
 }
 
@@ -186,10 +183,10 @@ async fn a_self_signed_certificate_that_is_not_in_the_cafile_is_refused() {
 async fn a_self_signed_certificate_has_to_be_in_time() {
     let past = |params: &mut CertificateParams| params.not_after = rcgen::date_time_ymd(2001, 1, 1);
     let why = greet(&alone("past", past).await.server).await.expect_err("in the past");
-    assert!(why.ends_with("the broker's certificate has expired"), "{why}");
+    assert!(why.ends_with("server certificate has expired"), "{why}");
     let future = |params: &mut CertificateParams| params.not_before = rcgen::date_time_ymd(4000, 1, 1);
     let why = greet(&alone("future", future).await.server).await.expect_err("in the future");
-    assert!(why.contains("the broker's certificate is not valid yet"), "{why}");
+    assert!(why.contains("server certificate is not valid yet"), "{why}");
 }
 
 #[tokio::test]
@@ -215,7 +212,7 @@ async fn a_server_without_tls_is_told_from_one_with() {
         }
     });
     let why = greet(&server).await.expect_err("no TLS");
-    assert!(why.contains("is this the port for TLS?"), "{why}");
+    assert!(why.contains("check that the server uses TLS on this port"), "{why}");
 }
 
 #[test]
@@ -225,7 +222,7 @@ fn files_that_are_not_what_they_should_be_are_named() {
     let locked = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
     let none = write("none.pem", "nothing");
     let refused = |tls: Tls, says: &str| {
-        let why = make(&tls).expect_err(says);
+        let why = with_hint(make(&tls).expect_err(says));
         assert!(why.contains(says), "no {says:?} in {why}");
     };
     let ca = {
@@ -235,16 +232,25 @@ fn files_that_are_not_what_they_should_be_are_named() {
         write("ca.pem", &cert.pem())
     };
     let with = |cert: Option<PathBuf>, key: Option<PathBuf>| Tls { cafile: ca.clone(), cert, key, ..Tls::default() };
-    refused(Tls { cafile: none.clone(), ..Tls::default() }, "none.pem: it has no certificate");
-    refused(Tls { cafile: Some("/no/such.pem".into()), ..Tls::default() }, "--cafile /no/such.pem: ");
-    refused(Tls { capath: Some("/no/such".into()), ..Tls::default() }, "--capath /no/such: ");
-    refused(with(none.clone(), none.clone()), "--cert ");
-    refused(with(ca.clone(), none.clone()), "none.pem: it has no private key");
+    refused(
+        Tls { cafile: none.clone(), ..Tls::default() },
+        &format!("no certificate found in `--cafile` {}", folder.file("none.pem").display()),
+    );
+    refused(Tls { cafile: Some("/no/such.pem".into()), ..Tls::default() }, "`--cafile` /no/such.pem: ");
+    refused(Tls { capath: Some("/no/such".into()), ..Tls::default() }, "`--capath` /no/such: ");
+    refused(with(none.clone(), none.clone()), "`--cert` ");
+    refused(
+        with(ca.clone(), none.clone()),
+        &format!("no private key found in `--key` {}", folder.file("none.pem").display()),
+    );
     let other = write("other.key", &KeyPair::generate().unwrap().serialize_pem());
-    refused(with(ca.clone(), other), "other.key: it is not the key of the certificate --cert ");
-    refused(with(ca.clone(), write("locked.key", locked)), "locked.key: it is locked with a password");
+    refused(with(ca.clone(), other), "other.key does not match the certificate in `--cert` ");
+    refused(with(ca.clone(), write("locked.key", locked)), "locked.key: encrypted private keys are not supported");
     let ciphers = Tls { ciphers: Some("RC4-MD5".to_owned()), ..with(None, None) };
-    refused(ciphers, "--ciphers: \"RC4-MD5\" is not supported; these are: ECDHE-");
+    refused(ciphers, "unsupported cipher \"RC4-MD5\" in `--ciphers` (hint: supported ciphers are ECDHE-");
     fs::remove_file(folder.file("ca.pem")).unwrap();
-    refused(Tls { capath: Some(folder.path().to_owned()), ..Tls::default() }, "no file in it is a PEM certificate");
+    refused(
+        Tls { capath: Some(folder.path().to_owned()), ..Tls::default() },
+        "no PEM certificates found in `--capath`",
+    );
 }

@@ -2,6 +2,7 @@
 
 use hyper::StatusCode;
 use primer_access::{Grant, GrantError, Issuer};
+use primer_diagnostic::Diagnostic;
 use serde_json::{Map, Value};
 
 use crate::options::HookStyle;
@@ -18,7 +19,7 @@ pub(super) enum Answer {
     /// The service allows the login, with rights that the broker cannot read.
     Invalid(&'static str),
     /// The answer says nothing about the login: an error, an overload, or a page of a proxy or a captive portal.
-    Unusable(String),
+    Unusable(Diagnostic),
 }
 
 impl Answer {
@@ -27,12 +28,13 @@ impl Answer {
         let result = object.get("result").and_then(Value::as_str);
         let is_ok = object.get("ok").and_then(Value::as_bool);
         let allow_if = |is_allowed| if is_allowed { Self::Allow(Grant::new(Issuer::Hook)) } else { Self::Deny };
-        let lacks = |field| Self::Unusable(format!("the answer is no JSON object with a valid `{field}`"));
+        let lacks =
+            |field| Self::Unusable(format!("response must be a JSON object with a valid `{field}` field").into());
         let is_refusal = status.is_client_error() && !matches!(status.as_u16(), 407 | 408 | 429);
         match (style, status.as_u16()) {
             (HookStyle::Emqx, _) if is_refusal => Self::Ignore,
             _ if is_refusal => Self::Deny,
-            _ if !status.is_success() => Self::Unusable(format!("the service answers {status}")),
+            _ if !status.is_success() => Self::Unusable(format!("server returned HTTP {status}").into()),
             (HookStyle::Emqx, 204) => allow_if(true),
             (HookStyle::Emqx, _) => match result {
                 Some("allow") if status == StatusCode::OK => grant(&object).map_or_else(Self::Invalid, Self::Allow),
@@ -53,11 +55,11 @@ impl Answer {
 fn grant(answer: &Map<String, Value>) -> Result<Grant, &'static str> {
     let mut grant = Grant::from_claims(Issuer::Hook, answer).map_err(|error| match error {
         GrantError::Field(why) => why,
-        _ => "the rights in the answer of the hook are too large",
+        _ => "permissions returned by the authentication hook exceed the size limit",
     })?;
     if let Some(value) = answer.get("expire_at").filter(|value| !value.is_null()) {
         let end_s = value.as_u64().filter(|end_s| *end_s <= EXPIRY_UNIX_S_MAX);
-        grant.expires_unix_s = Some(end_s.ok_or("`expire_at` is not a number of seconds since 1970")?);
+        grant.expires_unix_s = Some(end_s.ok_or("`expire_at` must be a Unix timestamp in seconds")?);
     }
     Ok(grant)
 }

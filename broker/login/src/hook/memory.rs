@@ -122,7 +122,7 @@ impl HookMemory {
             std::thread::Builder::new().name("hook-memory".to_owned()).spawn(run).ok().map(|_| sender)
         };
         let failed = || {
-            tracing::error!("cannot start the thread that remembers the answers of the hook; no login is remembered");
+            tracing::error!("failed to start login cache thread; authentication hook results will not be cached");
             None
         };
         self.0.get_or_init(|| start().or_else(failed)).as_ref()
@@ -231,7 +231,7 @@ impl Keeper {
     fn make_room(&self, table: &Table) {
         let time = |value: &[u8]| self.read(value).map_or(SteadyTime::ZERO, |entry| entry.answered_at());
         let evicted = evicted(table.entries("").into_iter().map(|(key, value)| (key, time(&value))).collect());
-        tracing::warn!("The table of remembered logins is full; {} logins are forgotten", evicted.len());
+        tracing::warn!(count = evicted.len(), "login cache is full; evicting entries");
         evicted.iter().for_each(|key| remove(&self.node, key));
     }
 

@@ -6,6 +6,7 @@ use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind,
     jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse},
 };
+use primer_diagnostic::Diagnostic;
 use serde_json::Value;
 use x509_parser::{pem::Pem, prelude::FromDer, public_key::PublicKey, x509::SubjectPublicKeyInfo};
 
@@ -16,7 +17,7 @@ const OID_P256: &str = "1.2.840.10045.3.1.7";
 const OID_P384: &str = "1.3.132.0.34";
 const OID_ED25519: &str = "1.3.101.112";
 
-const TOO_MANY: &str = "there are more than 64 keys";
+const TOO_MANY: &str = "too many keys (limit is 64)";
 
 /// Key that verifies signatures.
 #[derive(Debug)]
@@ -64,30 +65,31 @@ impl Key {
 }
 
 /// Reads public keys and certificates. A certificate only carries its key: dates and issuer are not checked.
-pub(super) fn from_pem(file: &[u8]) -> Result<Vec<Key>, &'static str> {
+pub(super) fn from_pem(file: &[u8]) -> Result<Vec<Key>, Diagnostic> {
     let mut keys = Vec::new();
     for block in Pem::iter_from_buffer(file) {
-        let block = block.map_err(|_| "the file is not in PEM")?;
+        let block = block.map_err(|_| "invalid PEM data")?;
         let key = match &*block.label {
             _ if file.windows(11).any(|text| text == b"PRIVATE KEY") => {
-                return Err("the file has a private key; `openssl pkey -in FILE -pubout` prints the public key");
+                return Err(Diagnostic::new("expected a public key, got a private key")
+                    .with_hint("extract the public key with `openssl pkey -in FILE -pubout`"));
             }
             "CERTIFICATE" => block.parse_x509().ok().and_then(|certificate| Key::from_info(certificate.public_key())),
             _ => SubjectPublicKeyInfo::from_der(&block.contents).ok().and_then(|(_, info)| Key::from_info(&info)),
         };
-        let why = "a block is no PUBLIC KEY or CERTIFICATE with RSA (2048 to 8192 bits), P-256, P-384 or Ed25519";
+        let why = "PEM block must be an RSA (2048 to 8192 bits), P-256, P-384 or Ed25519 public key or certificate";
         keys.push(key.ok_or(why)?);
     }
-    if keys.len() > KEYS_MAX { Err(TOO_MANY) } else { Ok(keys) }
+    if keys.len() > KEYS_MAX { Err(TOO_MANY.into()) } else { Ok(keys) }
 }
 
 /// Reads a key set, and skips keys for other algorithms or purposes (RFC 7517, section 5). Secrets count only with
 /// `is_private`: any client could read a secret in a published set.
-pub(super) fn from_jwks(document: &[u8], is_private: bool) -> Result<Vec<Key>, &'static str> {
-    let set: Value = serde_json::from_slice(document).map_err(|_| "the key set is not JSON")?;
-    let listed = set.get("keys").and_then(Value::as_array).ok_or("the key set has no list `keys`")?;
+pub(super) fn from_jwks(document: &[u8], is_private: bool) -> Result<Vec<Key>, Diagnostic> {
+    let set: Value = serde_json::from_slice(document).map_err(|_| "JWKS is not valid JSON")?;
+    let listed = set.get("keys").and_then(Value::as_array).ok_or("JWKS must contain a `keys` array")?;
     let keys: Vec<Key> = listed.iter().filter_map(|jwk| from_jwk(jwk, is_private)).collect();
-    if keys.len() > KEYS_MAX { Err(TOO_MANY) } else { Ok(keys) }
+    if keys.len() > KEYS_MAX { Err(TOO_MANY.into()) } else { Ok(keys) }
 }
 
 fn from_jwk(jwk: &Value, is_private: bool) -> Option<Key> {

@@ -11,6 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::Node;
+use primer_diagnostic::Diagnostic;
 
 use super::{
     key::{self, Key},
@@ -83,16 +84,19 @@ impl RemoteKeys {
         let (keys, has_succeeded) = match self.download(node).await {
             Ok(keys) => {
                 if had_succeeded != Some(true) {
-                    tracing::info!("Fetched {} keys for tokens from {url}", keys.len());
+                    tracing::info!(%url, count = keys.len(), "fetched JWT signing keys");
                 }
                 (keys.into(), true)
             }
-            Err(why) => {
+            Err(error) => {
                 let keys = last.map_or_else(|| self.stored(node).unwrap_or_default().into(), |last| last.keys);
                 if had_succeeded != Some(false) {
-                    let count = keys.len();
                     tracing::warn!(
-                        "cannot fetch the keys for tokens from {url}: {why}; {count} known keys stay in use"
+                        %url,
+                        error = error.message.as_str(),
+                        hint = error.hint.as_deref(),
+                        count = keys.len(),
+                        "failed to fetch JWT signing keys; using cached keys"
                     );
                 }
                 (keys, false)
@@ -101,10 +105,10 @@ impl RemoteKeys {
         Fetch { keys, has_succeeded, ended_at: Instant::now() }
     }
 
-    async fn download(&self, node: &Node) -> Result<Vec<Key>, String> {
+    async fn download(&self, node: &Node) -> Result<Vec<Key>, Diagnostic> {
         let (status, document) = self.service.call(None, None, FETCH_TIMEOUT).await?;
         if !status.is_success() {
-            return Err(format!("the service answers {status}"));
+            return Err(format!("server returned HTTP {status}").into());
         }
         let keys = key::from_jwks(&document, false)?;
         let table = node.table(TABLE);
@@ -112,7 +116,7 @@ impl RemoteKeys {
         if table.get(ENTRY).as_ref() != Some(&entry)
             && let Err(error) = table.set(ENTRY, Some(&entry))
         {
-            tracing::warn!(%error, "cannot store the keys for tokens");
+            tracing::warn!(%error, "failed to persist JWT signing keys; keeping them in memory only");
         }
         Ok(keys)
     }

@@ -50,36 +50,36 @@ pub const KEY_BYTES: usize = 32;
 #[non_exhaustive]
 pub enum ScramError {
     /// The message is longer than [`MESSAGE_BYTES_MAX`].
-    #[error("the message is longer than {MESSAGE_BYTES_MAX} bytes")]
+    #[error("SCRAM message exceeds {MESSAGE_BYTES_MAX} bytes")]
     TooLong,
     /// The message does not follow the grammar (RFC 5802, 7).
-    #[error("the message does not follow the grammar of RFC 5802, 7")]
+    #[error("malformed SCRAM message (see RFC 5802, section 7)")]
     Malformed,
     /// The client requires channel binding, or the binding differs from the header of its first message (RFC 5802, 6).
-    #[error("channel binding is not supported, or was changed on the way")]
+    #[error("unsupported or mismatched SCRAM channel binding")]
     ChannelBinding,
     /// The message requires an extension (`m=`, RFC 5802, 5.1).
-    #[error("the message demands an extension")]
+    #[error("mandatory SCRAM extensions are not supported")]
     Extension,
     /// The client requests to act as another user.
-    #[error("acting as another user is not supported")]
+    #[error("SCRAM authorization identity must match the user name")]
     Authzid,
     /// The nonce does not belong to this exchange (RFC 5802, 5.1).
-    #[error("the nonce is not that of this exchange")]
+    #[error("SCRAM nonce mismatch")]
     Nonce,
     /// The password contains U+0000, which SASLprep prohibits (RFC 4013, 2.3).
-    #[error("the password holds U+0000")]
+    #[error("password must not contain a null character")]
     Password,
     /// The number of iterations is not between [`ITERATIONS_MIN`] and [`ITERATIONS_MAX`].
-    #[error("the number of iterations is not from {ITERATIONS_MIN} to {ITERATIONS_MAX}")]
+    #[error("SCRAM iteration count must be between {ITERATIONS_MIN} and {ITERATIONS_MAX}")]
     Iterations,
     /// The length of the salt is not between [`SALT_BYTES_MIN`] and [`SALT_BYTES_MAX`].
-    #[error("the salt is not from {SALT_BYTES_MIN} to {SALT_BYTES_MAX} bytes long")]
+    #[error("SCRAM salt must be between {SALT_BYTES_MIN} and {SALT_BYTES_MAX} bytes long")]
     Salt,
     /// The user does not exist, or the password is wrong; the error is the same for both.
-    #[error("the proof is wrong")]
+    #[error("invalid SCRAM client proof")]
     Proof,
     /// The exchange is over, or has not started.
-    #[error("a message out of order")]
+    #[error("SCRAM message received out of order")]
     Order,
 }

@@ -169,16 +169,16 @@ pub enum Event {
 #[non_exhaustive]
 pub enum PublishError {
     /// The QoS exceeds the Maximum QoS of CONNACK.
-    #[error("the broker accepts QoS {max} at most")]
+    #[error("QoS exceeds the broker's maximum of {max}")]
     QoS {
         /// Maximum QoS of the broker.
         max: u8,
     },
     /// CONNACK excludes retained messages.
-    #[error("the broker retains no messages")]
+    #[error("the broker does not support retained messages")]
     Retain,
     /// The packet exceeds the Maximum Packet Size of CONNACK.
-    #[error("the message makes a packet of {bytes} bytes, and the broker takes {max}")]
+    #[error("packet size of {bytes} bytes exceeds the broker's maximum of {max} bytes")]
     TooLarge {
         /// Size of the packet in bytes.
         bytes: usize,
@@ -186,7 +186,7 @@ pub enum PublishError {
         max: u32,
     },
     /// The message has no encoding in MQTT.
-    #[error("the message cannot be sent: {0}")]
+    #[error("failed to encode message: {0}")]
     Encode(#[from] EncodeError),
 }
 
@@ -529,7 +529,7 @@ impl Session {
         if self.server.is_connected == matches!(packet, Packet::ConnAck(_)) && !matches!(packet, Packet::Auth(_)) {
             return Err(Violation::protocol(
                 "MQTT-3.2.0-1",
-                "CONNACK is the first packet of a broker, and the only one",
+                "broker must send exactly one CONNACK, before any other packet",
             ));
         }
         match packet {
@@ -555,7 +555,7 @@ impl Session {
                 self.note(|id| format!("Client {id} received DISCONNECT ({})", reason.0));
                 self.events.push_back(Event::Ended { reason, why });
             }
-            _ => return Err(Violation::protocol("MQTT5 4.12", "the broker wants an exchange of AUTH packets")),
+            _ => return Err(Violation::protocol("MQTT5 4.12", "enhanced authentication (AUTH) is not supported")),
         }
         Ok(())
     }
@@ -629,7 +629,7 @@ impl Session {
     fn topic_of(&mut self, publish: &Publish<'_>) -> Result<String, Violation> {
         match publish.topic_alias {
             Some(alias) if publish.topic.is_empty() => self.aliases.get(&alias).cloned().ok_or_else(|| {
-                let detail = "the broker uses a topic alias that it has not explained";
+                let detail = "broker sent an unknown topic alias";
                 Violation::with(ReasonCode::TOPIC_ALIAS_INVALID, "MQTT5 3.3.2.3.4", detail)
             }),
             Some(alias) => {

@@ -18,11 +18,13 @@ pub(super) fn decode(body: &[u8], version: Version) -> Result<ConnAck<'_>, Viola
     let flags = reader.u8()?;
     let session_present = version != Version::V31 && flags & 0x01 != 0;
     if version != Version::V31 && flags & 0xFE != 0 {
-        return Err(clause::CONNACK_FLAGS.malformed(version, "reserved flags of CONNACK are set"));
+        return Err(clause::CONNACK_FLAGS.malformed(version, "reserved CONNACK flags must be 0"));
     }
     let reason = reason_table::check_connack(reader.u8()?, version)?;
     if session_present && reason != ReasonCode::SUCCESS {
-        return Err(clause::CONNACK_SESSION.protocol(version, "a refused connection has a session"));
+        return Err(
+            clause::CONNACK_SESSION.protocol(version, "Session Present must be 0 when the connection is refused")
+        );
     }
     let (properties, _) = properties::read(&mut reader, PropertyPlace::ConnAck)?;
     reader.finish()?;

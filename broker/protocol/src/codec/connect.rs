@@ -27,14 +27,14 @@ const BRIDGE: u8 = 0x80;
 pub(super) fn decode(body: &[u8], is_minimal: bool) -> Result<Connect<'_>, Violation> {
     let (version, is_bridge, rest) = version(body)?;
     if version.is_v5() && !is_minimal {
-        return Err(clause::VARINT_MINIMAL.malformed(version, "the remaining length is padded"));
+        return Err(clause::VARINT_MINIMAL.malformed(version, "remaining length is not minimally encoded"));
     }
     let mut reader = PacketReader::new(rest, version);
     let flags = Flags::read(&mut reader)?;
     let keep_alive = reader.u16()?;
     let (properties, found) = properties::read(&mut reader, PropertyPlace::Connect)?;
     if found.has_auth_data && !found.has_auth_method {
-        return Err(clause::AUTH_DATA_ALONE.protocol(version, "authentication data without a method"));
+        return Err(clause::AUTH_DATA_ALONE.protocol(version, "authentication data requires an authentication method"));
     }
     let client_id = reader.string()?;
     let will = match flags.will {
@@ -68,7 +68,7 @@ fn version(body: &[u8]) -> Result<(Version, bool, &[u8]), Violation> {
     let mut reader = PacketReader::new(body, Version::V311);
     let name = reader.binary()?;
     if !matches!(name, b"MQTT" | b"MQIsdp") {
-        return Err(clause::PROTOCOL_NAME.malformed(Version::V311, "the protocol name is not MQTT's"));
+        return Err(clause::PROTOCOL_NAME.malformed(Version::V311, "invalid protocol name in CONNECT"));
     }
     let level = reader.u8()?;
     let version = match (name, level & !BRIDGE) {
@@ -77,7 +77,11 @@ fn version(body: &[u8]) -> Result<(Version, bool, &[u8]), Violation> {
         (b"MQTT", 5) => Version::V5,
         _ => {
             let reason = ReasonCode::UNSUPPORTED_PROTOCOL_VERSION;
-            return Err(clause::PROTOCOL_LEVEL.with(Version::V311, reason, "the protocol level is not supported"));
+            return Err(clause::PROTOCOL_LEVEL.with(
+                Version::V311,
+                reason,
+                "protocol level must be 3, 4 or 5 and match the protocol name",
+            ));
         }
     };
     Ok((version, level & BRIDGE != 0 && !version.is_v5(), reader.rest()))
@@ -96,25 +100,29 @@ impl Flags {
         let flags = reader.u8()?;
         let version = reader.version();
         if flags & 0x01 != 0 && version != Version::V31 {
-            return Err(clause::CONNECT_RESERVED.malformed(version, "the reserved connect flag is set"));
+            return Err(clause::CONNECT_RESERVED.malformed(version, "reserved CONNECT flag must be 0"));
         }
         let retain = flags & WILL_RETAIN != 0;
         let will = match ((flags & WILL) != 0, (flags >> 3) & 0x03) {
-            (_, 3) => return Err(clause::WILL_QOS.malformed(version, "the will has QoS 3")),
+            (_, 3) => return Err(clause::WILL_QOS.malformed(version, "will QoS must be 0, 1 or 2, got 3")),
             (true, 0) => Some((QoS::AtMostOnce, retain)),
             (true, 1) => Some((QoS::AtLeastOnce, retain)),
             (true, _) => Some((QoS::ExactlyOnce, retain)),
             (false, _) if version == Version::V31 => None,
             (false, 0) if retain => {
-                return Err(clause::NO_WILL_RETAIN.malformed(version, "will retain without a will"));
+                return Err(
+                    clause::NO_WILL_RETAIN.malformed(version, "will retain must be 0 when the will flag is not set")
+                );
             }
             (false, 0) => None,
-            (false, _) => return Err(clause::NO_WILL_QOS.malformed(version, "a will QoS without a will")),
+            (false, _) => {
+                return Err(clause::NO_WILL_QOS.malformed(version, "will QoS must be 0 when the will flag is not set"));
+            }
         };
         let has_username = flags & USER_NAME != 0;
         let has_password = flags & PASSWORD != 0;
         if has_password && !has_username && !version.is_v5() {
-            return Err(clause::PASSWORD_ALONE.malformed(version, "a password without a user name"));
+            return Err(clause::PASSWORD_ALONE.malformed(version, "CONNECT has a password but no user name"));
         }
         Ok(Self { clean_start: flags & CLEAN_START != 0, will, has_username, has_password })
     }
@@ -129,7 +137,7 @@ fn read_will<'a>(reader: &mut PacketReader<'a>, qos: QoS, retain: bool) -> Resul
             TopicError::Empty => clause::TOPIC_EMPTY,
             _ => clause::NAME_WILDCARD,
         };
-        clause.with(version, ReasonCode::TOPIC_NAME_INVALID, "the will topic is no topic name")
+        clause.with(version, ReasonCode::TOPIC_NAME_INVALID, "invalid will topic")
     })?;
     let payload = reader.binary()?;
     Ok(Will { qos, retain, topic, payload, properties })

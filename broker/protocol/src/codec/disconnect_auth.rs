@@ -49,7 +49,7 @@ pub(super) fn decode_auth(body: &[u8], role: Role) -> Result<Outcome<'_>, Violat
     let (properties, found) = properties::read(&mut reader, PropertyPlace::Auth)?;
     reader.finish()?;
     if !found.has_auth_method {
-        return Err(clause::AUTH_METHOD.protocol(Version::V5, "AUTH without an authentication method"));
+        return Err(clause::AUTH_METHOD.protocol(Version::V5, "AUTH packet is missing the authentication method"));
     }
     Ok(Outcome { reason, properties })
 }

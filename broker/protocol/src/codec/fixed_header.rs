@@ -60,17 +60,15 @@ pub(super) fn read(buf: &[u8], rules: &Rules) -> Result<Option<FixedHeader>, Vio
     match varint::read(rest) {
         varint::Read::Value { value, len, is_minimal } => {
             if version.is_v5() && !is_minimal {
-                return Err(clause::VARINT_MINIMAL.malformed(version, "the remaining length is padded"));
+                return Err(clause::VARINT_MINIMAL.malformed(version, "remaining length is not minimally encoded"));
             }
             check_size(value, len, rules)?;
             let remaining_len =
-                usize::try_from(value).map_err(|_| too_large(rules, "the packet is larger than memory"))?;
+                usize::try_from(value).map_err(|_| too_large(rules, "packet is too large for this platform"))?;
             Ok(Some(FixedHeader { kind, flags, header_len: len + 1, remaining_len, is_minimal }))
         }
         varint::Read::Incomplete => Ok(None),
-        varint::Read::TooLong => {
-            Err(clause::VARINT.malformed(version, "the remaining length has more than four bytes"))
-        }
+        varint::Read::TooLong => Err(clause::VARINT.malformed(version, "remaining length field exceeds 4 bytes")),
     }
 }
 
@@ -78,7 +76,7 @@ pub(super) fn read(buf: &[u8], rules: &Rules) -> Result<Option<FixedHeader>, Vio
 fn check_size(remaining_len: u32, length_bytes: usize, rules: &Rules) -> Result<(), Violation> {
     let header_len = u32::try_from(length_bytes + 1).unwrap_or(u32::MAX);
     if remaining_len.saturating_add(header_len) > rules.max_packet_size {
-        return Err(too_large(rules, "the packet is larger than the maximum packet size"));
+        return Err(too_large(rules, "packet exceeds the maximum packet size"));
     }
     Ok(())
 }
@@ -113,7 +111,7 @@ fn kind(number: u8, rules: &Rules) -> Result<Kind, Violation> {
         15 => Kind::Auth,
         _ => {
             let version = rules.version.unwrap_or(Version::V311);
-            return Err(clause::PACKET_TYPE.malformed(version, "packet type 0 is reserved"));
+            return Err(clause::PACKET_TYPE.malformed(version, "invalid packet type 0"));
         }
     };
     check_sender(kind, rules)?;
@@ -126,25 +124,25 @@ fn check_sender(kind: Kind, rules: &Rules) -> Result<(), Violation> {
         if kind == Kind::Connect && rules.role == Role::Server {
             return Ok(());
         }
-        return Err(clause::CONNECT_FIRST.protocol(Version::V311, "the first packet is not CONNECT"));
+        return Err(clause::CONNECT_FIRST.protocol(Version::V311, "first packet must be CONNECT"));
     };
     let is_sent = match kind {
         Kind::Subscribe | Kind::Unsubscribe | Kind::PingReq => rules.role == Role::Server,
         Kind::ConnAck | Kind::SubAck | Kind::UnsubAck | Kind::PingResp => rules.role == Role::Client,
         Kind::Disconnect => rules.role == Role::Server || version.is_v5(),
         Kind::Auth if !version.is_v5() => {
-            return Err(clause::PACKET_TYPE.malformed(version, "packet type 15 is reserved before MQTT 5.0"));
+            return Err(clause::PACKET_TYPE.malformed(version, "AUTH packets require MQTT 5.0"));
         }
         Kind::Publish | Kind::PubAck | Kind::PubRec | Kind::PubRel | Kind::PubComp | Kind::Auth => true,
         Kind::Connect if rules.role == Role::Server => {
-            return Err(clause::CONNECT_ONCE.protocol(version, "a second CONNECT"));
+            return Err(clause::CONNECT_ONCE.protocol(version, "duplicate CONNECT packet"));
         }
         Kind::Connect => false,
     };
     if is_sent {
         return Ok(());
     }
-    Err(clause::PACKET_TYPE.protocol(version, "the peer does not send packets of this type"))
+    Err(clause::PACKET_TYPE.protocol(version, "unexpected packet type from peer"))
 }
 
 #[inline]
@@ -174,14 +172,14 @@ fn check_flags(kind: Kind, flags: u8, version: Version) -> Result<(), Violation>
 
 #[cold]
 fn wrong_flags(clause: Clause, version: Version) -> Violation {
-    clause.malformed(version, "reserved flags of the fixed header are not as they must be")
+    clause.malformed(version, "invalid reserved flags in fixed header")
 }
 
 #[inline]
 fn check_publish_flags(flags: u8, version: Version) -> Result<(), Violation> {
     match (flags >> 1) & 0x03 {
-        3 => Err(clause::PUBLISH_QOS.malformed(version, "PUBLISH has QoS 3")),
-        0 if flags & 0x08 != 0 => Err(clause::PUBLISH_DUP.malformed(version, "PUBLISH has DUP and QoS 0")),
+        3 => Err(clause::PUBLISH_QOS.malformed(version, "PUBLISH QoS must be 0, 1 or 2, got 3")),
+        0 if flags & 0x08 != 0 => Err(clause::PUBLISH_DUP.malformed(version, "DUP flag must be 0 for QoS 0 messages")),
         _ => Ok(()),
     }
 }

@@ -72,19 +72,19 @@ pub enum Decoded<'a> {
 #[non_exhaustive]
 pub enum EncodeError {
     /// A string or binary field is longer than 65,535 bytes.
-    #[error("a field is longer than 65,535 bytes")]
+    #[error("packet field exceeds 65,535 bytes")]
     FieldTooLong,
     /// The packet is longer than the largest remaining length.
-    #[error("the packet is longer than 268,435,455 bytes")]
+    #[error("packet exceeds 268,435,455 bytes")]
     PacketTooLong,
     /// The version has no such packet, or the packet is for another version.
-    #[error("the version has no such packet")]
+    #[error("packet is not valid in this MQTT version")]
     NotInVersion,
     /// A packet identifier is missing (QoS 1 and 2).
-    #[error("a packet identifier is missing")]
+    #[error("missing packet identifier")]
     NoPacketId,
     /// SUBSCRIBE or UNSUBSCRIBE without a filter, or an acknowledgement without a reason code.
-    #[error("the packet has an empty list")]
+    #[error("packet must contain at least one topic filter or reason code")]
     Empty,
 }
 

@@ -170,7 +170,7 @@ pub(super) fn decode(flags: u8, body: &[u8], version: Version, role: Role) -> Re
         0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,
         2 => QoS::ExactlyOnce,
-        _ => return Err(clause::PUBLISH_QOS.malformed(version, "PUBLISH has QoS 3")),
+        _ => return Err(clause::PUBLISH_QOS.malformed(version, "PUBLISH QoS must be 0, 1 or 2, got 3")),
     };
     let mut reader = PacketReader::new(body, version);
     let topic = reader.utf8()?;
@@ -184,7 +184,7 @@ pub(super) fn decode(flags: u8, body: &[u8], version: Version, role: Role) -> Re
     };
     let (properties, found) = properties::read(&mut reader, PropertyPlace::publish_to(role))?;
     if topic.is_empty() && found.topic_alias.is_none() {
-        return Err(clause::ALIAS_MISSING.protocol(version, "PUBLISH has neither a topic name nor an alias"));
+        return Err(clause::ALIAS_MISSING.protocol(version, "PUBLISH must have a topic name or a topic alias"));
     }
     Ok(Publish {
         dup: flags & DUP != 0,
@@ -204,13 +204,13 @@ pub(super) fn decode(flags: u8, body: &[u8], version: Version, role: Role) -> Re
 fn wrong_topic(error: TopicError, version: Version) -> Violation {
     const INVALID: ReasonCode = ReasonCode::TOPIC_NAME_INVALID;
     match error {
-        TopicError::Nul => clause::NUL.malformed(version, "the topic name holds U+0000"),
+        TopicError::Nul => clause::NUL.malformed(version, "topic name contains a null character"),
         TopicError::Character => {
-            clause::CHARACTER.malformed(version, "the topic name holds a control character or a non-character")
+            clause::CHARACTER.malformed(version, "topic name contains a control character or Unicode noncharacter")
         }
-        TopicError::Empty => clause::TOPIC_EMPTY.with(version, INVALID, "the topic name is empty"),
-        TopicError::TooLong => clause::TOPIC_LONG.with(version, INVALID, "the topic name is too long"),
-        _ => clause::TOPIC_WILDCARD.with(version, INVALID, "the topic name holds a wildcard character"),
+        TopicError::Empty => clause::TOPIC_EMPTY.with(version, INVALID, "topic name must not be empty"),
+        TopicError::TooLong => clause::TOPIC_LONG.with(version, INVALID, "topic name is too long"),
+        _ => clause::TOPIC_WILDCARD.with(version, INVALID, "topic name must not contain wildcards"),
     }
 }
 

@@ -66,11 +66,11 @@ impl<'a> PacketReader<'a> {
                 Ok(value)
             }
             varint::Read::Value { .. } => {
-                Err(clause::VARINT_MINIMAL.malformed(self.version, "a variable byte integer is padded"))
+                Err(clause::VARINT_MINIMAL.malformed(self.version, "variable byte integer is not minimally encoded"))
             }
             varint::Read::Incomplete => Err(self.ends_early()),
             varint::Read::TooLong => {
-                Err(clause::VARINT.malformed(self.version, "a variable byte integer has more than four bytes"))
+                Err(clause::VARINT.malformed(self.version, "variable byte integer exceeds 4 bytes"))
             }
         }
     }
@@ -87,7 +87,7 @@ impl<'a> PacketReader<'a> {
     #[inline]
     pub(super) fn utf8(&mut self) -> Result<&'a str, Violation> {
         let bytes = self.binary()?;
-        std::str::from_utf8(bytes).map_err(|_| clause::UTF8.malformed(self.version, "a string is not UTF-8"))
+        std::str::from_utf8(bytes).map_err(|_| clause::UTF8.malformed(self.version, "string is not valid UTF-8"))
     }
 
     /// Reads a UTF-8 string without U+0000, control characters and non-characters.
@@ -104,7 +104,7 @@ impl<'a> PacketReader<'a> {
     #[inline]
     pub(super) fn packet_id(&mut self, clause: Clause) -> Result<PacketId, Violation> {
         let version = self.version;
-        PacketId::new(self.u16()?).ok_or_else(|| clause.protocol(version, "the packet identifier is zero"))
+        PacketId::new(self.u16()?).ok_or_else(|| clause.protocol(version, "packet identifier must not be 0"))
     }
 
     /// Checks that no bytes remain.
@@ -113,7 +113,7 @@ impl<'a> PacketReader<'a> {
         if self.rest.is_empty() {
             return Ok(());
         }
-        Err(clause::LENGTH.malformed(self.version, "the packet is longer than its content"))
+        Err(clause::LENGTH.malformed(self.version, "unexpected trailing bytes in packet"))
     }
 
     #[inline]
@@ -134,13 +134,13 @@ impl<'a> PacketReader<'a> {
     #[cold]
     fn wrong_character(&self, text: &str) -> Violation {
         if text.contains('\0') {
-            return clause::NUL.malformed(self.version, "a string holds U+0000");
+            return clause::NUL.malformed(self.version, "string contains a null character");
         }
-        clause::CHARACTER.malformed(self.version, "a string holds a control character or a non-character")
+        clause::CHARACTER.malformed(self.version, "string contains a control character or Unicode noncharacter")
     }
 
     #[cold]
     fn ends_early(&self) -> Violation {
-        clause::LENGTH.malformed(self.version, "the packet ends inside a field")
+        clause::LENGTH.malformed(self.version, "unexpected end of packet")
     }
 }

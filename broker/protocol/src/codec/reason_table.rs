@@ -97,5 +97,5 @@ fn check(code: u8, allowed: &[u8], clause: Clause, version: Version) -> Result<R
     if allowed.contains(&code) {
         return Ok(ReasonCode(code));
     }
-    Err(clause.protocol(version, "a reason code that this packet does not have from this sender"))
+    Err(clause.protocol(version, "invalid reason code for this packet type and sender"))
 }

@@ -21,7 +21,7 @@ pub(super) fn decode_suback(body: &[u8], version: Version) -> Result<SubAck<'_>,
     let (properties, _) = properties::read(&mut reader, PropertyPlace::Answer)?;
     let codes = reader.rest();
     if codes.is_empty() {
-        return Err(clause::SUBACK_EMPTY.malformed(version, "SUBACK without a reason code"));
+        return Err(clause::SUBACK_EMPTY.malformed(version, "SUBACK must contain at least one reason code"));
     }
     reason_table::check_suback(codes, version)?;
     Ok(SubAck { packet_id, properties, codes })
@@ -37,7 +37,7 @@ pub(super) fn decode_unsuback(body: &[u8], version: Version) -> Result<SubAck<'_
     let (properties, _) = properties::read(&mut reader, PropertyPlace::Answer)?;
     let codes = reader.rest();
     if codes.is_empty() {
-        return Err(clause::UNSUBACK_EMPTY.malformed(version, "UNSUBACK without a reason code"));
+        return Err(clause::UNSUBACK_EMPTY.malformed(version, "UNSUBACK must contain at least one reason code"));
     }
     reason_table::check_unsuback(codes)?;
     Ok(SubAck { packet_id, properties, codes })

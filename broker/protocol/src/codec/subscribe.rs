@@ -44,17 +44,19 @@ fn read_filters<'a>(rest: &PacketReader<'a>, with_options: bool, empty: Clause) 
         if with_options {
             let options = read_options(reader.u8()?, version)?;
             if options.no_local && filter.starts_with(SHARE) {
-                return Err(clause::NO_LOCAL_SHARED.protocol(version, "no local on a shared subscription"));
+                return Err(
+                    clause::NO_LOCAL_SHARED.protocol(version, "No Local must not be set on a shared subscription")
+                );
             }
         }
         if count == limits::FILTERS_MAX {
             let reason = ReasonCode::QUOTA_EXCEEDED;
-            return Err(clause::FILTER_COUNT.with(version, reason, "more filters than are taken at once"));
+            return Err(clause::FILTER_COUNT.with(version, reason, "too many topic filters in one packet"));
         }
         count += 1;
     }
     if count == 0 {
-        return Err(empty.protocol(version, "a request without a topic filter"));
+        return Err(empty.protocol(version, "packet must contain at least one topic filter"));
     }
     Ok(Filters { bytes: rest.rest(), with_options, count })
 }
@@ -70,21 +72,21 @@ fn check_filter(filter: &str, version: Version) -> Result<(), Violation> {
         }
     }
     topic::check_filter(plain).map_err(|error| match error {
-        TopicError::Nul => clause::NUL.malformed(version, "a topic filter holds U+0000"),
+        TopicError::Nul => clause::NUL.malformed(version, "topic filter contains a null character"),
         TopicError::Character => {
-            clause::CHARACTER.malformed(version, "a topic filter holds a control character or a non-character")
+            clause::CHARACTER.malformed(version, "topic filter contains a control character or Unicode noncharacter")
         }
-        TopicError::Empty => clause::TOPIC_EMPTY.with(version, INVALID, "a topic filter is empty"),
+        TopicError::Empty => clause::TOPIC_EMPTY.with(version, INVALID, "topic filter must not be empty"),
         TopicError::MultiLevel => {
-            clause::FILTER_MULTI.with(version, INVALID, "'#' is not the last level of a topic filter")
+            clause::FILTER_MULTI.with(version, INVALID, "'#' must occupy the entire last level of a topic filter")
         }
         TopicError::SingleLevel => {
-            clause::FILTER_SINGLE.with(version, INVALID, "'+' is not a whole level of a topic filter")
+            clause::FILTER_SINGLE.with(version, INVALID, "'+' must occupy an entire level of a topic filter")
         }
         TopicError::Share => {
-            clause::FILTER_SHARE.with(version, INVALID, "a shared subscription without a share name and a filter")
+            clause::FILTER_SHARE.with(version, INVALID, "shared subscription must have the form $share/GROUP/FILTER")
         }
-        _ => clause::TOPIC_LONG.with(version, INVALID, "a text is no topic filter"),
+        _ => clause::TOPIC_LONG.with(version, INVALID, "invalid topic filter"),
     })
 }
 
@@ -95,17 +97,17 @@ fn read_options(byte: u8, version: Version) -> Result<SubscribeOptions, Violatio
         0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,
         2 => QoS::ExactlyOnce,
-        _ => return Err(clause::SUBSCRIBE_QOS.protocol(version, "a subscription has QoS 3")),
+        _ => return Err(clause::SUBSCRIBE_QOS.protocol(version, "subscription QoS must be 0, 1 or 2, got 3")),
     };
     let reserved = if version.is_v5() { 0xC0 } else { 0xFC };
     if byte & reserved != 0 {
-        return Err(clause::SUBSCRIBE_OPTIONS.malformed(version, "reserved subscription options are set"));
+        return Err(clause::SUBSCRIBE_OPTIONS.malformed(version, "reserved subscription option bits must be 0"));
     }
     let retain_handling = match byte >> 4 {
         0 => RetainHandling::Always,
         1 => RetainHandling::IfNew,
         2 => RetainHandling::Never,
-        _ => return Err(clause::RETAIN_HANDLING.protocol(version, "a subscription has retain handling 3")),
+        _ => return Err(clause::RETAIN_HANDLING.protocol(version, "Retain Handling must be 0, 1 or 2, got 3")),
     };
     Ok(SubscribeOptions { qos, no_local: byte & 0x04 != 0, retain_as_published: byte & 0x08 != 0, retain_handling })
 }

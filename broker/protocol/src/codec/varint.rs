@@ -50,7 +50,7 @@ pub(super) const fn len(value: u32) -> usize {
 /// Appends `value`, at most [`crate::limits::VARINT_MAX`].
 #[inline]
 pub(super) fn write(value: u32, out: &mut Vec<u8>) {
-    debug_assert!(value <= crate::limits::VARINT_MAX, "a variable byte integer has at most 28 bits");
+    debug_assert!(value <= crate::limits::VARINT_MAX, "variable byte integer must fit in 28 bits");
     let mut rest = value;
     loop {
         let [low, ..] = rest.to_le_bytes();

@@ -31,7 +31,7 @@ impl AliasesIn {
     /// Resolves or sets `alias`. Returns `None` if the topic is in the packet.
     pub(super) fn resolve(&mut self, alias: u16, topic: &str) -> Result<Option<Arc<str>>, Violation> {
         if alias == 0 || alias > self.maximum {
-            let detail = "a topic alias is above the maximum that the server announced";
+            let detail = "topic alias exceeds the server's Topic Alias Maximum";
             return Err(Violation::with(ReasonCode::TOPIC_ALIAS_INVALID, "MQTT-3.3.2-9", detail));
         }
         let topics = self.topics.get_or_insert_default();
@@ -41,7 +41,7 @@ impl AliasesIn {
             }
             return Ok(None);
         }
-        let unknown = Violation::protocol("MQTT5 3.3.4", "a topic alias is used before it is set");
+        let unknown = Violation::protocol("MQTT5 3.3.4", "unknown topic alias");
         topics.get(&alias).cloned().map(Some).ok_or(unknown)
     }
 }

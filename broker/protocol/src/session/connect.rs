@@ -68,19 +68,25 @@ impl Terms {
         let properties = connect.properties;
         if connect.client_id.is_empty() && !v5 {
             if connect.version == Version::V31 {
-                return Err((ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, "MQTT 3.1 wants a client identifier"));
+                return Err((ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, "MQTT 3.1 requires a client ID"));
             }
             if !connect.clean_start {
-                let why = "an empty client identifier needs a clean session [MQTT-3.1.3-8]";
+                let why = "an empty client ID requires a clean session [MQTT-3.1.3-8]";
                 return Err((ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, why));
             }
         }
         if let Some(will) = &connect.will {
             if will.qos > options.qos_max {
-                return Err((ReasonCode::QOS_NOT_SUPPORTED, "the will's QoS is above the maximum [MQTT-3.2.2-12]"));
+                return Err((
+                    ReasonCode::QOS_NOT_SUPPORTED,
+                    "will QoS exceeds the server's Maximum QoS [MQTT-3.2.2-12]",
+                ));
             }
             if will.retain && !options.retain_available {
-                return Err((ReasonCode::RETAIN_NOT_SUPPORTED, "the will asks for retain [MQTT-3.2.2-13]"));
+                return Err((
+                    ReasonCode::RETAIN_NOT_SUPPORTED,
+                    "retained will messages are not supported [MQTT-3.2.2-13]",
+                ));
             }
         }
         let wanted_expiry = match (v5, connect.clean_start) {
@@ -156,7 +162,7 @@ pub fn refuse_connect(version: Version, reason: ReasonCode, why: &str, packet_by
 /// of more than 65,535 bytes.
 pub(super) fn write(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) {
     let encoded = codec::encode(packet, version, out);
-    debug_assert!(encoded.is_ok(), "{packet:?} does not fit: {encoded:?}");
+    debug_assert!(encoded.is_ok(), "failed to encode {packet:?}: {encoded:?}");
 }
 
 pub(super) fn announce(terms: &Terms, options: &ServerOptions, greeting: ConnAckOptions<'_>) -> PropertiesBuf {

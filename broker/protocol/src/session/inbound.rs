@@ -119,7 +119,7 @@ impl Inbound {
 
 pub(super) fn take_place(link: &mut Link) -> Result<(), Violation> {
     if !link.take_place() {
-        let detail = "more publishes in flight than the server's Receive Maximum";
+        let detail = "in-flight messages exceed the server's Receive Maximum";
         return Err(Violation::with(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "MQTT-3.3.4-9", detail));
     }
     Ok(())

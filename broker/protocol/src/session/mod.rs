@@ -47,7 +47,7 @@ use crate::{
 };
 
 /// Reason string for a publish that a destination had already.
-const DUPLICATE: &str = "duplicate: its primer-seq or primer-id is known, so it was not stored again";
+const DUPLICATE: &str = "duplicate: a message with this primer-seq or primer-id was already stored";
 
 /// All that is left of a [`Session`] without exchanges: its connection, if any, and the numbers that it goes on from.
 #[derive(Debug, Default)]
@@ -140,9 +140,9 @@ impl Session {
             }
             Packet::Disconnect(outcome) => self.handle_disconnect(&outcome),
             Packet::Auth(outcome) => self.handle_auth(outcome),
-            Packet::Connect(_) => Err(Violation::protocol("MQTT-3.1.0-2", "a second CONNECT")),
+            Packet::Connect(_) => Err(Violation::protocol("MQTT-3.1.0-2", "duplicate CONNECT packet")),
             Packet::ConnAck(_) | Packet::SubAck(_) | Packet::UnsubAck(_) | Packet::PingResp => {
-                Err(Violation::protocol("MQTT5 2.1.2", "a packet that only a server sends"))
+                Err(Violation::protocol("MQTT5 2.1.2", "client sent a server-only packet type"))
             }
         }
     }
@@ -230,7 +230,7 @@ impl Session {
     /// Panics unless the session [is idle](Self::is_idle).
     #[must_use]
     pub fn hibernate(self) -> HibernatedSession {
-        assert!(self.is_idle(), "the small form has no room for exchanges");
+        assert!(self.is_idle(), "cannot hibernate a session with messages in flight");
         let Self { link, epoch, inbound, outbound } = self;
         HibernatedSession { link, epoch, serials: inbound.serials, last_packet_id: outbound.last_packet_id }
     }
@@ -267,7 +267,7 @@ impl Session {
         let session_expiry_s = outcome.properties.session_expiry();
         let ends = self.link.as_ref().is_some_and(|link| link.ends_with_connection);
         if ends && session_expiry_s.is_some_and(|seconds| seconds > 0) {
-            let detail = "DISCONNECT sets a session expiry after CONNECT set none";
+            let detail = "DISCONNECT must not set a session expiry interval if it was 0 in CONNECT";
             return Err(Violation::protocol("MQTT-3.14.2-2", detail));
         }
         // Only 0x00 discards the will [MQTT-3.14.4-3]; the client may also disconnect with an error.
@@ -276,9 +276,9 @@ impl Session {
 
     fn handle_auth<'a>(&self, outcome: Outcome<'a>) -> Result<Step<'a>, Violation> {
         match self.authentication_method() {
-            None => Err(Violation::protocol("MQTT-4.12.0-7", "AUTH without an authentication method in CONNECT")),
+            None => Err(Violation::protocol("MQTT-4.12.0-7", "unexpected AUTH: CONNECT had no authentication method")),
             Some(method) if outcome.properties.authentication_method() != Some(method) => {
-                let detail = "AUTH names another method than CONNECT did";
+                let detail = "authentication method in AUTH must match CONNECT";
                 Err(Violation::with(ReasonCode::BAD_AUTHENTICATION_METHOD, "MQTT-4.12.0-5", detail))
             }
             Some(_) => Ok(Step::Authenticate(outcome)),
@@ -371,11 +371,11 @@ impl Session {
         let epoch = self.epoch;
         let Some(link) = &mut self.link else { return Ok(Step::Nothing) };
         if publish.qos > link.qos_max {
-            let detail = "QoS above the maximum that CONNACK announced";
+            let detail = "QoS exceeds the server's Maximum QoS";
             return Err(Violation::with(ReasonCode::QOS_NOT_SUPPORTED, "MQTT-3.2.2-11", detail));
         }
         if publish.retain && !link.retain_available {
-            let detail = "retain is not available";
+            let detail = "retained messages are not supported";
             return Err(Violation::with(ReasonCode::RETAIN_NOT_SUPPORTED, "MQTT-3.2.2-14", detail));
         }
         let topic = match publish.topic_alias {
@@ -494,7 +494,11 @@ impl Session {
         .unzip();
         let Some(link) = self.link.as_mut().filter(|_| waits_on == Some(self.epoch)) else { return Ok(()) };
         if !link.version.is_v5() {
-            return Err(Violation::with(reason, "MQTT-3.3.5-2", "the publish was refused and 3.x has no word for it"));
+            return Err(Violation::with(
+                reason,
+                "MQTT-3.3.5-2",
+                "publish rejected, and MQTT 3.x has no negative acknowledgment",
+            ));
         }
         link.give_place(counted == Some(self.epoch));
         write_explained(link, token, reason, why, out);
@@ -526,7 +530,7 @@ impl Session {
         let mut reason = ReasonCode::SUCCESS;
         match self.inbound.received.get(&ack.packet_id) {
             Some(exchange) if !exchange.is_committed => {
-                return Err(Violation::protocol("MQTT-4.3.3-3", "PUBREL comes before its PUBREC"));
+                return Err(Violation::protocol("MQTT-4.3.3-3", "received PUBREL before PUBREC was sent"));
             }
             Some(exchange) => {
                 link.give_place(exchange.counted == self.epoch);
@@ -639,7 +643,7 @@ impl Session {
         held: bool,
         out: &mut Vec<u8>,
     ) -> Sent {
-        assert!(self.is_free(packet_id), "a packet identifier has one exchange");
+        assert!(self.is_free(packet_id), "packet identifier is already in use");
         let Some(link) = &mut self.link else { return Sent::Offline };
         let sent = write_publish(link, delivery, true, held, Some(packet_id), out);
         if sent == Sent::Written {
@@ -787,7 +791,7 @@ impl Session {
                 self.end_exchange(ack.packet_id);
                 Ok(Step::Delivered { position, reason: ack.reason })
             }
-            Some(_) => Err(Violation::protocol("MQTT-4.3.3-1", "PUBACK answers a QoS 2 publish")),
+            Some(_) => Err(Violation::protocol("MQTT-4.3.3-1", "received PUBACK for a QoS 2 message")),
             None => Ok(Step::Nothing),
         }
     }
@@ -811,7 +815,7 @@ impl Session {
                     Step::Delivered { position, reason: ack.reason }
                 }
                 Phase::AtLeastOnce => {
-                    return Err(Violation::protocol("MQTT-4.3.2-1", "PUBREC answers a QoS 1 publish"));
+                    return Err(Violation::protocol("MQTT-4.3.2-1", "received PUBREC for a QoS 1 message"));
                 }
                 Phase::Released => Step::Nothing,
             },
@@ -832,7 +836,7 @@ impl Session {
                 self.end_exchange(ack.packet_id);
                 Ok(Step::Credit)
             }
-            Some(_) => Err(Violation::protocol("MQTT-4.3.3-6", "PUBCOMP comes before its PUBREL")),
+            Some(_) => Err(Violation::protocol("MQTT-4.3.3-6", "received PUBCOMP before PUBREL was sent")),
             None => Ok(Step::Nothing),
         }
     }

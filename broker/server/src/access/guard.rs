@@ -20,6 +20,7 @@ use parking_lot::{Mutex, RwLock};
 use primer::{Node, Table};
 use primer_access::{Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading, Scratch};
 use primer_core::address::{Address, rule_topic};
+use primer_diagnostic::Hint;
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 pub(crate) use self::realm::{Fingerprints, Realm};
@@ -31,7 +32,7 @@ use super::{
 /// Files with users and their rights.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AccessFiles {
-    /// Users and their password hashes, in the format of mosquitto's tools and `primer user --file`.
+    /// Users and their password hashes, in the format of mosquitto's tools and `primer user create --file`.
     pub password_file: Option<PathBuf>,
     /// Topics that users may read and write, in mosquitto's format. Without this file and the next one, the rules of
     /// [`Open`] apply.
@@ -82,7 +83,7 @@ pub struct AccessOptions {
 #[non_exhaustive]
 pub enum AccessError {
     /// A file cannot be read.
-    #[error("cannot read {}", path.display())]
+    #[error("failed to read {}", path.display())]
     Read {
         /// Path of the file.
         path: PathBuf,
@@ -90,7 +91,7 @@ pub enum AccessError {
         source: io::Error,
     },
     /// The password file has a faulty line.
-    #[error("the password file {}", path.display())]
+    #[error("invalid password file {}", path.display())]
     Passwords {
         /// Path of the file.
         path: PathBuf,
@@ -98,7 +99,7 @@ pub enum AccessError {
         source: PasswordFileError,
     },
     /// The ACL file has a faulty line.
-    #[error("the ACL file {}", path.display())]
+    #[error("invalid ACL file {}", path.display())]
     Acl {
         /// Path of the file.
         path: PathBuf,
@@ -106,13 +107,24 @@ pub enum AccessError {
         source: AclError,
     },
     /// The file of the dynamic security plugin is faulty.
-    #[error("the dynamic security file {}", path.display())]
+    #[error("invalid dynamic security file {}", path.display())]
     DynamicSecurity {
         /// Path of the file.
         path: PathBuf,
         /// Fault.
         source: DynamicSecurityError,
     },
+}
+
+impl Hint for AccessError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Read { .. } => None,
+            Self::Passwords { source, .. } => source.hint(),
+            Self::Acl { source, .. } => source.hint(),
+            Self::DynamicSecurity { source, .. } => source.hint(),
+        }
+    }
 }
 
 /// Summary of the loaded files, for the log.
@@ -211,7 +223,7 @@ impl Guard {
     /// Returns a warning if a file decides in the place of users that the cluster has.
     pub(crate) fn unused_accounts(&self) -> Option<String> {
         let file = self.in_force().users_file.filter(|_| self.accounts().users.users().len() > 0)?;
-        Some(format!("the users of `primer user` have no effect: {} decides", file.display()))
+        Some(format!("users managed with `primer user` are ignored because {} takes precedence", file.display()))
     }
 
     /// Returns a warning for each configured file in whose place the accounts of the cluster decide.
@@ -220,9 +232,9 @@ impl Guard {
         let Present { configured, general, .. } = &*self.now();
         let of_users = configured.users_file.as_ref().filter(|_| general.users_file.is_none());
         let of_rules = configured.rules_file.as_ref().filter(|_| general.rules_file.is_none());
-        let warning = |path: &PathBuf, what| format!("{} has no effect: the {what} decide", path.display());
-        let of_users = of_users.map(|path| warning(path, "users of `primer user`"));
-        of_users.into_iter().chain(of_rules.map(|path| warning(path, "rules of `primer acl`"))).collect()
+        let warning = |path: &PathBuf, what| format!("{} is ignored because {what} take precedence", path.display());
+        let of_users = of_users.map(|path| warning(path, "users managed with `primer user`"));
+        of_users.into_iter().chain(of_rules.map(|path| warning(path, "rules managed with `primer acl`"))).collect()
     }
 
     fn replace(&self, mut present: Present, accounts: Option<Arc<Accounts>>) {
@@ -470,7 +482,7 @@ impl Decider for Guard {
         match rule {
             Some(rule) if is_ruled => rule,
             None if is_ruled && !self.now().trusts_loopback() => {
-                "commands need the operators' socket, or a rule for $CONTROL/#".to_owned()
+                "commands require the operator socket or an ACL rule for $CONTROL/#".to_owned()
             }
             _ => Open.explain(identity, topic, action),
         }

@@ -15,6 +15,7 @@ use std::{
 use primer::Node;
 use primer_access::device_secret::looks_like_secret;
 use primer_core::{address::Address, shares::TenantId};
+use tracing::{Span, field::Empty};
 
 pub(crate) use self::guard::{Fingerprints, Realm};
 pub use self::{
@@ -22,12 +23,19 @@ pub use self::{
     credential::Credential,
     guard::{AccessError, AccessFiles, AccessOptions, Guard, Loaded},
 };
+use crate::limits::cut;
 pub use primer_access::{Grant, Issuer, Reading};
 pub use primer_core::scope::Scope;
 pub use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 /// Beginning of the client identifier under which a bridge publishes.
 pub(crate) const BRIDGE_PREFIX: &str = "$bridge/";
+
+/// Creates the span of a connection whose client is not known yet. It has the error level, so that it is enabled at
+/// every log level, and no parent, so that it replaces the span of another connection instead of nesting in it.
+pub(crate) fn connection_span(peer: SocketAddr) -> Span {
+    tracing::error_span!(parent: None, "connection", %peer, client = Empty, user = Empty)
+}
 
 /// Identity of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +80,24 @@ impl Identity {
             is_operator: false,
             grant: None,
             credential: Credential::default(),
+        }
+    }
+
+    /// Creates the span for log lines about this client's connection.
+    ///
+    /// A live span takes several hundred bytes, so an established connection does not keep one. Create it only around
+    /// code that logs, and never for each message.
+    pub(crate) fn span(&self) -> Span {
+        let span = connection_span(self.peer);
+        self.record_in(&span);
+        span
+    }
+
+    /// Records the client ID and the username in a [`connection_span`]. Call this at most once for each span.
+    pub(crate) fn record_in(&self, span: &Span) {
+        span.record("client", cut(without_secret(&self.client_id)));
+        if let Some(username) = &self.username {
+            span.record("user", cut(without_secret(username)));
         }
     }
 
@@ -265,7 +291,7 @@ pub trait Decider: Send + Sync + 'static {
 
     /// Returns the rule behind a denial, for an operator. `topic` can be a filter. May take some milliseconds.
     fn explain(&self, _identity: &Identity, _topic: &str, _action: Action) -> String {
-        "the program's own rules deny it".to_owned()
+        "denied by the embedding application's access rules".to_owned()
     }
 
     /// Returns false if every client without a grant may read every topic. The broker then skips the checks.
@@ -362,9 +388,9 @@ pub struct Open;
 impl Decider for Open {
     fn explain(&self, _: &Identity, topic: &str, _: Action) -> String {
         if is_sys(topic) {
-            "only the broker publishes to $SYS"
+            "only the broker can publish to $SYS topics"
         } else {
-            "only programs on this machine may give commands"
+            "only local clients can send commands"
         }
         .to_owned()
     }

@@ -35,9 +35,9 @@ pub(crate) fn announce(plane: &Plane, access: &AccessControl) {
 /// Returns the alarms about files that have no effect, or that differ between the nodes.
 pub(crate) fn alarms(plane: &Plane, access: &AccessControl) -> Vec<Finding> {
     let unused = access.authenticator.guard().into_iter().flat_map(|guard| guard.unused_files());
-    let advice = "remove its key from [access]. If it was never imported, `primer acl import` first adds its content";
+    let advice = "remove the file's setting from `[access]`; to keep its contents, run `primer acl import` first";
     let unused = unused.map(|text| Finding::new(Severity::Warning, "access_files", text, advice));
-    let advice = "run `primer acl import` unless you have, and remove the file from [access]";
+    let advice = "run `primer acl import` if you have not already, then remove the file's setting from `[access]`";
     let overridden = access.authenticator.guard().and_then(|guard| guard.unused_accounts());
     let overridden = overridden.map(|text| Finding::new(Severity::Warning, "access_files", text, advice));
     unused.chain(overridden).chain(differences(plane, access)).collect()
@@ -72,11 +72,11 @@ fn of_file(file: &str, nodes: &[(String, Fingerprints)]) -> Option<Finding> {
         return None;
     }
     let describe = |(fingerprint, names): &(&Option<String>, Vec<&str>)| {
-        let version = if fingerprint.is_some() { "one version" } else { "none" };
-        format!("{version} at {}", names.join(" and "))
+        let version = if fingerprint.is_some() { "one version" } else { "no file" };
+        format!("{version} on {}", names.join(" and "))
     };
     let versions: Vec<String> = versions.iter().map(describe).collect();
-    let text = format!("the {file} differs between the nodes: {}", versions.join(", "));
-    let advice = "run `primer acl import` at the node with the right files, or copy them to all nodes and reload";
+    let text = format!("{file} differs between nodes: {}", versions.join(", "));
+    let advice = "run `primer acl import` on the node with the correct files, or copy them to all nodes and reload";
     Some(Finding::new(Severity::Warning, "access_files", text, advice))
 }

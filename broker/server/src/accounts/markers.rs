@@ -38,7 +38,8 @@ pub(super) fn save(settings: &Settings, table: &Table) {
     let Some(directory) = directory(settings) else { return };
     for (key, name) in MARKERS {
         if let Err(error) = set(&directory, name, table.get(key).is_some()) {
-            tracing::warn!(%error, "cannot change the file {name} in the data directory");
+            let path = directory.join(name);
+            tracing::warn!(path = %path.display(), %error, "failed to update access control marker file");
         }
     }
 }
@@ -51,8 +52,9 @@ pub(super) fn restore(settings: &Settings, plane: &Plane, table_name: &str) {
         let table = plane.node.table(table_name);
         if table.get(key).is_none() {
             tracing::warn!(
-                "The store has lost the requirement that the file {name} records, and it is turned on again. Check the \
-                 users and the rules on the dashboard's page Access"
+                marker = name,
+                hint = "check the users and ACL rules on the dashboard's Access page",
+                "access requirement is missing from the store; re-enabling it from its marker file"
             );
             // The entry is small, and its key is valid.
             let _ = table.set(key, Some(PRESENT.as_bytes()));

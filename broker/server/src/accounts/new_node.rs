@@ -22,8 +22,8 @@ use crate::{
 /// Key in the node's own table that is present once the wait is over.
 pub(crate) const HAS_ACCOUNTS: &str = "has_accounts";
 
-pub(crate) const REFUSAL: &str = "this node does not know the users of its cluster yet: start the nodes that it joins. \
-                                  If it is the first node, start it once without seeds";
+pub(crate) const REFUSAL: &str = "this node has not received the cluster's users yet (hint: start its seed \
+    nodes, or, if this is the first node, start it once without seeds)";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -65,7 +65,10 @@ pub(crate) fn start(hub: &Arc<Hub>) {
         return remember(&hub.plane);
     }
     if super::exist(&hub.plane) {
-        tracing::warn!("This node brings its users, rules and API keys into the cluster: check `primer user ls`");
+        tracing::warn!(
+            hint = "review the users with `primer user ls`",
+            "merging this node's users, ACL rules and API keys into the cluster"
+        );
     }
     hub.access.lacks_accounts.store(true, Ordering::Release);
     let hub = Arc::clone(hub);
@@ -128,7 +131,7 @@ fn accounts(plane: &Plane) -> Knowledge {
 }
 
 fn remember(plane: &Plane) {
-    tracing::info!("This node has the users of its cluster");
+    tracing::info!("user accounts are in sync with the cluster");
     // A node whose disk loses the entry only waits once more.
     let _ = plane.node.table(OWN_TABLE).set(HAS_ACCOUNTS, Some(b"1"));
 }

@@ -15,6 +15,7 @@ use primer_access::{
     passwords,
 };
 use primer_core::address::CONTROL;
+use primer_diagnostic::{Context as _, Diagnostic};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -32,7 +33,7 @@ use crate::{
 };
 
 const RULES_ARE_OFF: &str =
-    "no rule applies yet, and all clients may use all topics; `primer acl require on` ends that";
+    "ACL rules are not enforced yet, so all clients can access all topics (hint: run `primer acl require on`)";
 
 /// State of one command.
 struct Context {
@@ -102,10 +103,12 @@ impl Context {
         let node = &self.hub.plane.node;
         let table = node.shared_table(TABLE);
         for (key, value) in &entries {
-            table.check(key, value.as_deref().map(str::as_bytes)).map_err(|error| format!("{key:.60}: {error}"))?;
+            table
+                .check(key, value.as_deref().map(str::as_bytes))
+                .with_context(|| format!("cannot store \"{key:.60}\""))?;
         }
         for (key, value) in &entries {
-            table.set(key, value.as_deref().map(str::as_bytes)).map_err(|error| error.to_string())?;
+            table.set(key, value.as_deref().map(str::as_bytes)).context("failed to store access settings")?;
         }
         apply(&self.hub, &self.guard);
         frontend::stored(node).await?;
@@ -122,16 +125,17 @@ impl Context {
         let realm = self.guard.in_force();
         let (file, what) = match requirement {
             Requirement::Login => (realm.users_file, "users"),
-            Requirement::Rule => (realm.rules_file, "rules"),
+            Requirement::Rule => (realm.rules_file, "ACL rules"),
         };
         let Some(file) = file else { return Ok(()) };
-        let advice = "edit that file and reload, or take it into the cluster with `primer acl import`";
-        Err(format!("nothing was changed, because this node takes its {what} from {}: {advice}", file.display()).into())
+        Err(CommandError::invalid(format!("cannot change {what} because this node loads them from {}", file.display()))
+            .with_hint("edit the file and run `primer reload`, or import it with `primer acl import`"))
     }
 
     fn check_source_of_user(&self, name: &str) -> Result<(), CommandError> {
         if self.guard.lists_user(name) {
-            return Err(CommandError::exists(format!("the user {name:?} is in access.users: change it there")));
+            return Err(CommandError::exists(format!("user {name:?} is defined in the configuration"))
+                .with_hint("edit `access.users` instead"));
         }
         self.check_source(Requirement::Login)
     }
@@ -141,7 +145,7 @@ impl Context {
         if self.guard.accounts().users.knows(name) {
             return Ok(());
         }
-        Err(CommandError::not_found(format!("there is no user {name:?}: `primer user ls` lists the users")))
+        Err(user_not_found(name))
     }
 
     /// Returns the rules that grant access to one user by name.
@@ -150,15 +154,15 @@ impl Context {
         self.guard.accounts().rules().filter(is_of_user).filter(|rule| rule.access != Access::Deny).cloned().collect()
     }
 
-    fn check_room(&self, new_users: usize, new_rules: usize) -> Result<(), String> {
+    fn check_room(&self, new_users: usize, new_rules: usize) -> Result<(), Diagnostic> {
         let accounts = self.guard.accounts();
         if accounts.users.users().len() + new_users > MANAGED_USERS_MAX {
-            return Err(format!(
-                "{MANAGED_USERS_MAX} users are the limit: `primer device create` gives devices secrets"
-            ));
+            return Err(Diagnostic::new(format!("user limit reached ({MANAGED_USERS_MAX})"))
+                .with_hint("register devices with `primer device create ID` instead of creating a user for each"));
         }
         if accounts.acl.rules() + new_rules > MANAGED_RULES_MAX {
-            return Err(format!("{MANAGED_RULES_MAX} rules are the limit: one rule with %u can replace many"));
+            return Err(Diagnostic::new(format!("ACL rule limit reached ({MANAGED_RULES_MAX})"))
+                .with_hint("replace per-user rules with a single rule that uses the %u placeholder"));
         }
         Ok(())
     }
@@ -167,7 +171,7 @@ impl Context {
     fn why_idle(&self, rule: &AclRule) -> Option<String> {
         let accounts = self.guard.accounts();
         if let Some(other) = accounts.overriding(rule) {
-            return Some(format!("this changes nothing, because of the rule {other}"));
+            return Some(format!("rule has no effect because another rule overrides it: {other}"));
         }
         if !accounts.requires_rule && !rule.topic.starts_with(CONTROL) {
             return Some(RULES_ARE_OFF.to_owned());
@@ -176,18 +180,22 @@ impl Context {
             |name| self.hub.access.devices.service().is_some_and(|service| service.login_of(name).is_some());
         match (rule.who, rule.name.as_deref()) {
             (AclSubject::Anonymous, _) if !self.guard.admits_anonymous() => {
-                Some("clients need a login, unless their listener has allow_anonymous = true".to_owned())
+                Some("anonymous clients can only connect to listeners with `allow_anonymous = true`".to_owned())
             }
             (AclSubject::User, Some(name)) if name.starts_with("bridge/") => self
                 .guard
                 .exempts_bridges()
-                .then(|| "no rule applies to bridges: see access.restrict_bridges".to_owned()),
+                .then(|| "ACL rules do not apply to bridges unless `access.restrict_bridges` is enabled".to_owned()),
             (AclSubject::User, Some(name)) if !self.guard.in_force().knows(name) && !is_device(name) => {
-                Some(format!("there is no user or device {name:?} yet"))
+                Some(format!("user or device {name:?} does not exist yet"))
             }
             _ => None,
         }
     }
+}
+
+fn user_not_found(name: &str) -> CommandError {
+    CommandError::not_found(format!("user {name:?} not found")).with_hint("run `primer user ls` to list users")
 }
 
 fn present(key: impl Into<String>) -> Entry {
@@ -219,14 +227,16 @@ async fn get_rights(Context { hub, guard }: Context, request: GetRights) -> Resu
 async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged, CommandError> {
     let files = context.guard.configured();
     if files.roles.is_some() {
-        return Err("the roles of a dynamic security file have priorities, which rules cannot express".into());
+        return Err("cannot import a dynamic security file: ACL rules do not support role priorities".into());
     }
     if files.passwords.is_none() && files.acl.is_none() {
-        return Err("this node has no files: name them in access.password_file and access.acl_file, and reload".into());
+        return Err(CommandError::invalid("no password file or ACL file to import")
+            .with_hint("set `access.password_file` or `access.acl_file`, then run `primer reload`"));
     }
     let lines = files.acl.as_ref().map_or(&[][..], |acl| acl.lines());
     if let Some(line) = lines.iter().find(|line| line.has_literal_placeholder()) {
-        return Err(format!("{}: %u and %c need `pattern` in the ACL file; correct it, and reload", line.rule).into());
+        return Err(CommandError::invalid(format!("ACL file uses %u or %c outside a `pattern` line: {}", line.rule))
+            .with_hint("change `topic` to `pattern` on that line, then run `primer reload`"));
     }
     let accounts = context.guard.accounts();
     // A file that is out of use must not bring back an old password.
@@ -248,7 +258,7 @@ async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged,
     let new_rules = lines.iter().filter(|line| accounts.rules().all(|known| *known != line.rule)).count();
     // An old file may bring back what was removed since its first import.
     let warning = (accounts.requires_login || accounts.requires_rule).then(|| {
-        format!("added {new_rules} rules and the users {added:?}; these exist, and keep their passwords: {skipped:?}")
+        format!("imported {new_rules} rules and users {added:?}; kept the passwords of existing users {skipped:?}")
     });
     context.change(entries, warning).await
 }
@@ -256,23 +266,23 @@ async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged,
 async fn create_user(context: Context, request: CreateUser) -> Result<AccessChanged, CommandError> {
     let name = request.name.clone();
     if !passwords::is_name(&name) || name.len() > USER_NAME_BYTES_MAX {
-        return Err(format!(
-            "a user name has 1 to {USER_NAME_BYTES_MAX} bytes, no colon and no control character. It does not begin \
-             with # or a space, and does not end with a space"
-        )
-        .into());
+        return Err(CommandError::invalid(format!("invalid username {name:?}")).with_hint(format!(
+            "a username must be 1 to {USER_NAME_BYTES_MAX} bytes long, must not contain colons or control characters, \
+             and must not start with # or start or end with a space"
+        )));
     }
     let mut rules = Vec::new();
-    if let Some(preset) = request.rights {
+    if let Some(preset) = request.permissions {
         context.check_source(Requirement::Rule)?;
         rules = rules_of(preset, &name, request.topic.as_deref())?;
     } else if request.topic.is_some() {
-        return Err("`topic` requires `rights`".into());
+        return Err("`topic` requires `permissions`".into());
     }
     let hash = hash_of(request).await?;
     context.check_source_of_user(&name)?;
     if context.guard.accounts().users.knows(&name) {
-        return Err(CommandError::exists(format!("the user {name:?} exists: `primer user passwd` changes a password")));
+        return Err(CommandError::exists(format!("user {name:?} already exists"))
+            .with_hint(format!("run `primer user passwd {name}` to change the password")));
     }
     context.check_room(1, rules.len())?;
     let mut entries: Vec<Entry> = rules.iter().map(|rule| present(rule.key())).collect();
@@ -280,13 +290,15 @@ async fn create_user(context: Context, request: CreateUser) -> Result<AccessChan
 
     let realm = context.guard.in_force();
     let warning = if context.guard.admits_anonymous() {
-        Some("clients without a login are still admitted; `primer user require on` ends that".to_owned())
+        Some("anonymous clients can still connect (hint: run `primer user require on`)".to_owned())
     } else if !realm.has_rules() {
         Some(RULES_ARE_OFF.to_owned())
     } else if rules.is_empty()
         && realm.rules_for(&effective_rights::identity(&context.hub.access, Some(&name))).is_empty()
     {
-        Some(format!("{name} may do nothing yet: `primer acl create --user {name} readwrite TOPIC` gives a right"))
+        Some(format!(
+            "user {name:?} has no permissions yet (hint: run `primer acl create --user {name} readwrite TOPIC`)"
+        ))
     } else {
         None
     };
@@ -294,8 +306,9 @@ async fn create_user(context: Context, request: CreateUser) -> Result<AccessChan
 }
 
 async fn set_password(context: Context, SetPassword(request): SetPassword) -> Result<AccessChanged, CommandError> {
-    if request.rights.is_some() || request.topic.is_some() {
-        return Err("`rights` and `topic` cannot be changed along with the password: use `setRights`".into());
+    if request.permissions.is_some() || request.topic.is_some() {
+        return Err(CommandError::invalid("`permissions` and `topic` cannot be changed together with the password")
+            .with_hint("use the `setRights` command"));
     }
     let name = request.name.clone();
     let hash = hash_of(request).await?;
@@ -304,12 +317,12 @@ async fn set_password(context: Context, SetPassword(request): SetPassword) -> Re
 }
 
 async fn set_rights(context: Context, request: SetRights) -> Result<AccessChanged, CommandError> {
-    let SetRights { name, rights, topic } = request;
+    let SetRights { name, permissions, topic } = request;
     context.check_source(Requirement::Rule)?;
     if !context.guard.in_force().knows(&name) {
-        return Err(CommandError::not_found(format!("there is no user {name:?}: `primer user ls` lists the users")));
+        return Err(user_not_found(&name));
     }
-    let rules = rules_of(rights, &name, topic.as_deref())?;
+    let rules = rules_of(permissions, &name, topic.as_deref())?;
     let obsolete = Vec::from_iter(context.grants_of(&name).into_iter().filter(|rule| !rules.contains(rule)));
     context.check_room(0, rules.len().saturating_sub(obsolete.len()))?;
     // The new rules come first, so that no node denies a topic in between that both sets allow.
@@ -317,16 +330,16 @@ async fn set_rights(context: Context, request: SetRights) -> Result<AccessChange
     let entries = added.chain(obsolete.iter().map(|rule| (rule.key(), None))).collect();
     let removed = Vec::from_iter(obsolete.iter().map(|rule| format!("{} {}", rule.access.name(), rule.topic)));
     let warning = match context.guard.in_force().has_rules() {
-        true => (!removed.is_empty()).then(|| format!("removed these rules of {name}: {}", removed.join(", "))),
+        true => (!removed.is_empty()).then(|| format!("removed ACL rules for user {name:?}: {}", removed.join(", "))),
         false => Some(RULES_ARE_OFF.to_owned()),
     };
     context.change(entries, warning).await
 }
 
 /// Returns the rules of a permission set for a user.
-fn rules_of(preset: Preset, name: &str, topic: Option<&str>) -> Result<Vec<AclRule>, String> {
-    let rules = preset.rules(name, topic).map_err(|error| error.to_string())?;
-    rules.iter().try_for_each(AclRule::check).map_err(|error| error.to_string())?;
+fn rules_of(preset: Preset, name: &str, topic: Option<&str>) -> Result<Vec<AclRule>, Diagnostic> {
+    let rules = preset.rules(name, topic).context("invalid permission preset")?;
+    rules.iter().try_for_each(AclRule::check).context("invalid ACL rule")?;
     Ok(rules)
 }
 
@@ -340,7 +353,7 @@ async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Resul
 }
 
 async fn add_rule(context: Context, AddAclRule(rule): AddAclRule) -> Result<AccessChanged, CommandError> {
-    rule.check().map_err(|error| error.to_string())?;
+    rule.check().context("invalid ACL rule")?;
     context.check_source(Requirement::Rule)?;
     context.check_room(0, 1)?;
     // Also a rule that exists is written again, so that it wins against an earlier removal beyond a split.
@@ -350,7 +363,8 @@ async fn add_rule(context: Context, AddAclRule(rule): AddAclRule) -> Result<Acce
 async fn remove_rule(context: Context, RemoveAclRule(rule): RemoveAclRule) -> Result<AccessChanged, CommandError> {
     context.check_source(Requirement::Rule)?;
     if !context.guard.accounts().rules().any(|known| *known == rule) {
-        return Err(CommandError::not_found(format!("there is no rule {rule}: `primer acl ls` lists the rules")));
+        return Err(CommandError::not_found(format!("ACL rule not found: {rule}"))
+            .with_hint("run `primer acl ls` to list rules"));
     }
     let changed = context.change(vec![(rule.key(), None)], None).await?;
     Ok(AccessChanged { warning: context.why_idle(&rule), ..changed })
@@ -367,10 +381,11 @@ async fn set_requirement(context: Context, request: SetRequirement) -> Result<Ac
     // This slip would stop a running plant.
     if request.is_on && !was_on && is_empty && guard.in_force().authorities.is_empty() {
         return Err(match request.name {
-            Requirement::Login => "nobody could log in any more: first create a user, with `primer user create NAME`",
-            Requirement::Rule => "no client could do anything any more: first add rules, with `primer acl create`",
-        }
-        .into());
+            Requirement::Login => CommandError::invalid("cannot require a login because no users exist")
+                .with_hint("create a user first with `primer user create NAME`"),
+            Requirement::Rule => CommandError::invalid("cannot enforce ACL rules because no rules exist")
+                .with_hint("add a rule first with `primer acl create --user NAME readwrite TOPIC`"),
+        });
     }
     let changed = context.change(vec![(key.to_owned(), request.is_on.then(|| PRESENT.to_owned()))], None).await?;
     let is_in_force = match request.name {
@@ -378,9 +393,9 @@ async fn set_requirement(context: Context, request: SetRequirement) -> Result<Ac
         Requirement::Rule => guard.in_force().has_rules(),
     };
     let warning = if is_in_force && !request.is_on {
-        Some("the configuration still requires it: see the table [access]")
+        Some("requirement is still enforced by the `[access]` section of the configuration")
     } else {
-        (was_on == request.is_on).then_some("this changes nothing, because it was so before")
+        (was_on == request.is_on).then_some("nothing changed; the requirement already had this value")
     };
     Ok(AccessChanged { warning: warning.map(str::to_owned), ..changed })
 }
@@ -388,12 +403,18 @@ async fn set_requirement(context: Context, request: SetRequirement) -> Result<Ac
 /// Returns the hash that a request has, or computes it beside the runtime's workers.
 async fn hash_of(request: CreateUser) -> Result<Hash, CommandError> {
     let password = match (request.password, request.password_hash) {
-        (None, Some(hash)) => return Hash::parse(&hash).map_err(|error| format!("`password_hash`: {error}").into()),
+        (None, Some(hash)) => {
+            return Hash::parse(&hash).map_err(|error| format!("invalid `password_hash`: {error}").into());
+        }
         (Some(password), None) if !password.is_empty() => password,
-        _ => return Err("give either a `password` that is not empty, or a `password_hash`".into()),
+        _ => return Err("exactly one of `password` (non-empty) and `password_hash` is required".into()),
     };
     let mut salt = vec![0; Kind::DEFAULT.salt_bytes()];
-    system::fill_secret(&mut salt).map_err(|_| CommandError::unavailable("the system gives no random bytes"))?;
+    system::fill_secret(&mut salt)
+        .map_err(|_| CommandError::unavailable("failed to get random bytes from the operating system"))?;
     let hashing = system::spawn_blocking(move || Hash::new(Kind::DEFAULT, password.as_bytes(), &salt));
-    hashing.await.map_err(|_| CommandError::stopping())?.map_err(|error| error.to_string().into())
+    hashing
+        .await
+        .map_err(|_| CommandError::stopping())?
+        .map_err(|error| format!("failed to hash password: {error}").into())
 }

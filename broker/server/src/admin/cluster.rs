@@ -8,6 +8,7 @@ use primer::internal::{
     tls,
 };
 use primer_core::queue::name::OUTBOX;
+use primer_diagnostic::{Context, Diagnostic};
 
 use crate::{
     accounts,
@@ -24,20 +25,35 @@ use crate::{
     settings::Settings,
 };
 
-const ALONE: &str = "this broker is alone: `primer cluster create` begins a cluster";
+fn not_in_cluster() -> Diagnostic {
+    Diagnostic::new("broker is not part of a cluster").with_hint("run `primer cluster create` to create one")
+}
 
-const RESTORED: &str = "this broker was restored from a dump, and stays alone: `primer cluster join` connects it";
+fn not_rejoined() -> Diagnostic {
+    Diagnostic::new("broker was restored from a backup and has not rejoined its cluster")
+        .with_hint("run `primer cluster join` to rejoin")
+}
 
-const CONFIGURED: &str = "the configuration names a cluster: join that one without a line. For another cluster or a \
-    new secret, change the configuration, and restart the broker";
+fn already_configured() -> Diagnostic {
+    Diagnostic::new("a cluster is already set in the configuration").with_hint(
+        "run `primer cluster join` without arguments to join it; to use another cluster or secret, edit the \
+         configuration and restart the broker",
+    )
+}
 
-const HAS_ACCOUNTS: &str = "this broker has users, rules or API keys of its own, which would count at all nodes. For a \
-    further box of a site, run `primer init --join` in an empty directory. `primer cluster join --with-accounts` \
-    brings them along; of two users with one name, and of two certificate authorities, only one remains";
+fn has_own_accounts() -> Diagnostic {
+    Diagnostic::new("broker has its own users, ACL rules or API keys, which would apply to all nodes").with_hint(
+        "to add a new node, run `primer init --join SECRET@HOST` in an empty directory; to merge the accounts, pass \
+         `--with-accounts` (if usernames or CAs conflict, only one of each is kept)",
+    )
+}
 
-const WOULD_REPEAT: &str = "this broker was restored from a dump, and has waiting messages. The cluster would deliver \
-    them, also if it has them or has delivered them since. To replace a node of a running cluster, start with an \
-    empty data directory. If no other node has these messages, add --with-messages";
+fn would_redeliver() -> Diagnostic {
+    Diagnostic::new("broker was restored from a backup with queued messages, which could be delivered twice").with_hint(
+        "to replace a node in a running cluster, start with an empty data directory; if no other node has these \
+         messages, pass `--with-messages`",
+    )
+}
 
 pub(crate) fn router(hub: Weak<Hub>) -> Router<Arc<Hub>> {
     Router::new(move || hub.upgrade())
@@ -56,9 +72,9 @@ pub(crate) fn router(hub: Weak<Hub>) -> Router<Arc<Hub>> {
 }
 
 /// Returns the cluster, or the reason why the broker is alone.
-fn cluster(plane: &Plane) -> Result<&Cluster, &'static str> {
-    let why_alone = if restore_hold::holds_cluster(&plane.node) { RESTORED } else { ALONE };
-    plane.node.cluster().filter(|one| !one.has_ended()).ok_or(why_alone)
+fn cluster(plane: &Plane) -> Result<&Cluster, Diagnostic> {
+    let why_alone = if restore_hold::holds_cluster(&plane.node) { not_rejoined } else { not_in_cluster };
+    plane.node.cluster().filter(|one| !one.has_ended()).ok_or_else(why_alone)
 }
 
 async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
@@ -75,12 +91,12 @@ async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
     Ok(Left { id: cluster.node().to_string(), was_alone })
 }
 
-fn check_nothing_stays(plane: &Plane) -> Result<(), String> {
+fn check_nothing_stays(plane: &Plane) -> Result<(), Diagnostic> {
     match only_here(plane) {
         0 => Ok(()),
-        count => Err(format!(
-            "{count} messages in local queues are only at this node: consume or purge them first. To give them \
-             up, stop this node, and run `primer cluster forget` at another one"
+        count => Err(Diagnostic::new(format!("{count} messages in local queues exist only on this node")).with_hint(
+            "consume or purge them first; to discard them, stop this node and run `primer cluster forget NODE` on \
+             another node",
         )),
     }
 }
@@ -129,20 +145,23 @@ fn has_messages(plane: &Plane, registry: &Registry) -> bool {
 async fn create(hub: Arc<Hub>, _: Create) -> Result<Invited, CommandError> {
     if hub.plane.node.cluster().is_none() {
         if crate::cluster::invitation(&hub.settings, &hub.plane).is_some() {
-            return Err("this broker was restored from a dump: `primer cluster join` connects it to its cluster".into());
+            return Err(not_rejoined().into());
         }
         crate::cluster::join_now(&hub, &Invitation { secret: new_secret()?, seeds: Vec::new() }).await?;
     }
     invite(&hub.settings, &hub.plane)
 }
 
-fn new_secret() -> Result<Secret, &'static str> {
-    Secret::generate().map_err(|_| "the system gives no random bytes")
+fn new_secret() -> Result<Secret, Diagnostic> {
+    Secret::generate().map_err(|_| "failed to get random bytes from the operating system".into())
 }
 
 /// Returns the line that starts another node.
 fn invite(settings: &Settings, plane: &Plane) -> Result<Invited, CommandError> {
-    let secret = tls::newest_secret(&plane.node, &crate::cluster::invitation(settings, plane).ok_or(ALONE)?.secret);
+    let secret = tls::newest_secret(
+        &plane.node,
+        &crate::cluster::invitation(settings, plane).ok_or_else(not_in_cluster)?.secret,
+    );
     let invitation = Invitation { secret, seeds: vec![crate::cluster::own_address(settings)] };
     Ok(Invited { join: invitation.to_string(), is_kept: crate::cluster::is_kept(settings, plane) })
 }
@@ -150,29 +169,30 @@ fn invite(settings: &Settings, plane: &Plane) -> Result<Invited, CommandError> {
 async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
     let Join { join: line, with_messages, with_accounts } = request;
     if restore_hold::holds_cluster(&hub.plane.node) && !with_messages && has_messages(&hub.plane, &hub.registry) {
-        return Err(WOULD_REPEAT.into());
+        return Err(would_redeliver().into());
     }
     let invitation = match line {
         Some(_) if hub.plane.node.cluster().is_none() && hub.settings.options().cluster.secret.is_some() => {
-            return Err(CONFIGURED.into());
+            return Err(already_configured().into());
         }
         Some(line) => {
-            let invitation: Invitation = line.parse().map_err(|error| format!("{error}"))?;
-            invitation.secret.check_unpublished().map_err(|error| error.to_string())?;
+            let invitation = line.parse::<Invitation>().map_err(|error| error.to_string())?;
+            invitation.secret.check_unpublished().map_err(CommandError::invalid)?;
             if !with_accounts && hub.plane.node.cluster().is_none() && accounts::exist(&hub.plane) {
-                return Err(HAS_ACCOUNTS.into());
+                return Err(has_own_accounts().into());
             }
             crate::cluster::join_now(&hub, &invitation).await?;
             invitation
         }
         None => {
-            let known = crate::cluster::invitation(&hub.settings, &hub.plane)
-                .ok_or("this broker knows no cluster: give it the line SECRET@HOST")?;
+            let known = crate::cluster::invitation(&hub.settings, &hub.plane).ok_or_else(|| {
+                Diagnostic::new("no cluster to rejoin").with_hint("run `primer cluster join SECRET@HOST`")
+            })?;
             crate::cluster::rejoin(&hub, &known).await?;
             known
         }
     };
-    restore_hold::release_all(&hub.plane.node).map_err(|error| error.to_string())?;
+    restore_hold::release_all(&hub.plane.node).context("failed to resume after restore")?;
     stored(&hub.plane.node).await?;
     Ok(Joined { seeds: invitation.seeds })
 }
@@ -180,8 +200,8 @@ async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
 async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {
     let cluster = cluster(&hub.plane)?;
     let node = &hub.plane.node;
-    let given = crate::cluster::invitation(&hub.settings, &hub.plane).ok_or(ALONE)?.secret;
-    tls::rotate_secret(node, cluster.node(), &given, &new_secret()?).map_err(|error| error.to_string())?;
+    let given = crate::cluster::invitation(&hub.settings, &hub.plane).ok_or_else(not_in_cluster)?.secret;
+    tls::rotate_secret(node, cluster.node(), &given, &new_secret()?).context("failed to rotate cluster secret")?;
     if let Some(known) = cluster.routes_known() {
         // A node that does not answer gets the secret when it returns.
         let _ = known.wait().await;
@@ -236,12 +256,15 @@ async fn status(hub: Arc<Hub>, _: GetStatus) -> Result<Members, CommandError> {
     Ok(Members { nodes, blocked, voters, are_voters_known })
 }
 
-fn find(cluster: &Cluster, name: &str) -> Result<Peer, String> {
+fn find(cluster: &Cluster, name: &str) -> Result<Peer, Diagnostic> {
     let mut named = cluster.peers().into_iter().filter(|peer| name_of(peer) == name || peer.id.to_string() == name);
     match (named.next(), named.next()) {
-        (None, _) => Err(format!("there is no node {name:?}: `primer cluster status` lists them")),
+        (None, _) => {
+            Err(Diagnostic::new(format!("node {name:?} not found"))
+                .with_hint("run `primer cluster status` to list nodes"))
+        }
         (Some(one), None) => Ok(one),
-        _ => Err(format!("several nodes have the name {name:?}: give the identifier of one")),
+        _ => Err(Diagnostic::new(format!("node name {name:?} is ambiguous")).with_hint("specify the node ID instead")),
     }
 }
 
@@ -253,14 +276,12 @@ async fn forget(hub: Arc<Hub>, Forget { node: name, force }: Forget) -> Result<F
     let cluster = cluster(&hub.plane)?;
     let node = match find(cluster, &name) {
         Ok(peer) if peer.id == cluster.node() => {
-            return Err(format!("{name:?} is this node: `primer cluster leave` takes it out of its cluster").into());
+            return Err(CommandError::invalid(format!("cannot forget {name:?} because it is the local node"))
+                .with_hint("run `primer cluster leave` instead"));
         }
         Ok(peer) if peer.is_steady() && !force => {
-            return Err(format!(
-                "the node {name:?} is connected: stop it first, or run `primer cluster leave` there. If it is not \
-                 yours, `--force` throws it out"
-            )
-            .into());
+            return Err(CommandError::invalid(format!("node {name:?} is still connected"))
+                .with_hint("stop the node or run `primer cluster leave` on it; to remove it anyway, pass `--force`"));
         }
         Ok(peer) => peer.id,
         Err(why) => identifier(&name).ok_or(why)?, // no node that has heard of it may be running any more
@@ -273,8 +294,8 @@ async fn forget(hub: Arc<Hub>, Forget { node: name, force }: Forget) -> Result<F
 async fn readmit(hub: Arc<Hub>, Readmit { node: id }: Readmit) -> Result<Readmitted, CommandError> {
     let cluster = cluster(&hub.plane)?;
     if !identifier(&id).is_some_and(|node| cluster.readmit(node)) {
-        let why = format!("{id:?} is not the identifier of a removed node: that node prints it when it is refused");
-        return Err(why.into());
+        return Err(CommandError::invalid(format!("{id:?} is not the ID of a removed node"))
+            .with_hint("a removed node prints its ID when the cluster rejects it"));
     }
     stored(&hub.plane.node).await?;
     Ok(Readmitted { id })
@@ -282,7 +303,9 @@ async fn readmit(hub: Arc<Hub>, Readmit { node: id }: Readmit) -> Result<Readmit
 
 async fn promote(hub: Arc<Hub>, request: Promote) -> Result<Empty, CommandError> {
     if request.accept_loss != Some(true) {
-        return Err("records of logs may be lost: say so with `accept_loss`".into());
+        return Err(
+            CommandError::invalid("promoting this node may lose log records").with_hint("set `accept_loss` to confirm")
+        );
     }
     hub.plane.node.promote().await?;
     Ok(Empty {})

@@ -21,31 +21,31 @@ pub(super) fn of(hub: &Hub, guard: &Guard, request: &GetRights) -> Result<Effect
     let identity = identity(&hub.access, request.user.as_deref());
     let rules = realm.rules_for(&identity);
     let may_do_nothing = realm.has_rules() && realm.roles.is_none() && rules.is_empty();
-    let who = request.user.as_deref().unwrap_or("A client without a login");
+    let who = request.user.as_deref().unwrap_or("An anonymous client");
     let login = match identity.proven() {
-        _ if bans::is_banned(&hub.plane.node, &identity) => "is banned, and cannot connect",
+        _ if bans::is_banned(&hub.plane.node, &identity) => "is banned and cannot connect",
         Some(_) if identity.grant.is_some() => "is a registered device",
         Some(name) if realm.knows(name) => "logs in with a password",
-        Some(_) => "is no user, and has these rights only with a certificate or a token of that name",
+        Some(_) => "is not a known user; these permissions apply only to a certificate or token with that name",
         None if guard.admits_anonymous() => "can connect",
         None => "cannot connect",
     };
     let mut summary = vec![format!("{who} {login}.")];
     if !realm.has_rules() {
-        summary.push("The rules are off, so every client may use all topics, queues and logs.".to_owned());
+        summary.push("ACL rules are disabled, so every client can access all topics, queues and logs.".to_owned());
     } else if realm.roles.is_some() {
-        summary.push("The roles of the dynamic security file come before any rule.".to_owned());
+        summary.push("Roles in the dynamic security file take precedence over ACL rules.".to_owned());
     } else if may_do_nothing {
-        summary.push(format!("{who} has no rule, and may do nothing."));
+        summary.push(format!("{who} has no ACL rules and cannot access any topic."));
     }
     if hub.access.decider.may_publish(&identity, crate::commands::access::TOPIC, QoS::AtLeastOnce, false) {
-        summary.push(format!("{who} may change users and rules, and so can gain any right."));
+        summary.push(format!("{who} can manage users and ACL rules, and can therefore gain any permission."));
     }
     summary.extend(exceptions(&hub.settings, guard));
 
     let mut decisions = Vec::new();
     if let Some(filter) = &request.topic {
-        topic::check_filter(filter).map_err(|error| format!("the topic {error}"))?;
+        topic::check_filter(filter).map_err(|error| format!("invalid topic filter {filter:?}: {error}"))?;
         decisions.push(decide(hub, &realm, &identity, filter, Action::Read));
         if topic::check_topic(filter).is_ok() {
             decisions.push(decide(hub, &realm, &identity, filter, Action::Write));
@@ -61,13 +61,16 @@ pub(crate) fn exceptions(settings: &Settings, guard: &Guard) -> Vec<String> {
     for listener in &settings.options().listeners {
         let name = &listener.name;
         if guard.is_realm(name) {
-            all.insert(format!("The listener {name} has its own access settings, and ignores these users and rules."));
+            all.insert(format!("Listener {name:?} has its own access settings and ignores these users and rules."));
         } else if listener.allow_anonymous == Some(true) {
-            all.insert(format!("The listener {name} admits clients without a login."));
+            all.insert(format!("Listener {name:?} allows anonymous clients."));
         }
     }
     if !guard.in_force().authorities.is_empty() {
-        all.insert("Tokens or the hook admit further clients, which can bring their own rights.".to_owned());
+        all.insert(
+            "Other clients can authenticate with a token or the auth hook, which may grant additional permissions."
+                .to_owned(),
+        );
     }
     Vec::from_iter(all)
 }
@@ -90,10 +93,10 @@ fn decide(hub: &Hub, realm: &Realm, identity: &Identity, topic: &str, action: Ac
     }
     let is_partial = action == Action::Read && hub.access.decider.may_subscribe(identity, topic) == Reading::Some;
     let reason = match realm.covering_rule(identity, access, topic) {
-        _ if is_partial => "in part, as the rules decide for each topic".to_owned(),
+        _ if is_partial => "partially allowed; ACL rules are checked for each matching topic".to_owned(),
         Some(rule) => rule,
-        None if realm.has_rules() => "the rules allow it".to_owned(),
-        None => "the rules are off".to_owned(),
+        None if realm.has_rules() => "allowed by the ACL rules".to_owned(),
+        None => "ACL rules are disabled".to_owned(),
     };
     AccessDecision { access, is_allowed: true, reason }
 }

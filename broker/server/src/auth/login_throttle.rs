@@ -92,7 +92,12 @@ impl LoginThrottle {
             if wait_ms > 0 {
                 // An attempt that is given up passes the same wait on to the next attempt, so the lines need a limit.
                 if self.told_at_s.swap(clock.now_ms() / 1_000, Relaxed) != clock.now_ms() / 1_000 {
-                    tracing::info!("Client connection from {ip} waits {wait_ms} ms: wrong passwords before");
+                    tracing::info!(
+                        parent: None,
+                        address = %ip,
+                        delay_ms = wait_ms,
+                        "delaying login after failed attempts"
+                    );
                 }
                 sleep(Duration::from_millis(wait_ms)).await;
             }

@@ -60,7 +60,7 @@ impl Login {
             AuthDecision::No(denial) | AuthDecision::NotMine(Some(denial)) => Err(denial),
             AuthDecision::NotMine(None) => match self.authenticate(access, turn).await {
                 Ok(verification) => Ok(Admission { client_id: None, username, verification, grant: None }),
-                Err(reason) => Err((reason, "check the user name and the password")),
+                Err(reason) => Err((reason, "authentication failed")),
             },
         }
     }

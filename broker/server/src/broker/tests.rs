@@ -361,7 +361,7 @@ async fn more_commands_than_are_carried_out_at_a_time_are_refused_with_a_word() 
     let busy = Arc::clone(&broker.hub.access.control_tasks).acquire_many_owned(all).await.unwrap();
     client.send(&command(QoS::AtMostOnce)).await;
     let answer = client.read().await;
-    assert!(answer.contains("16 requests are being carried out: try again"), "{answer}");
+    assert!(answer.contains("too many concurrent requests (limit 16)"), "{answer}");
     drop(busy);
     client.send(&command(QoS::AtMostOnce)).await;
     let answer = client.read().await;

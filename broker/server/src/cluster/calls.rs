@@ -59,11 +59,16 @@ pub(crate) async fn objection(hub: &Hub, cluster: &Cluster, node: NodeId) -> Opt
         return own_objection(hub).await;
     }
     if cluster.brokers().iter().all(|broker| broker.id != node) {
-        return Some("that node is a program, which hands its queues over in `Node::shutdown`".to_owned());
+        return Some("node is embedded in an application, which hands over its queues in `Node::shutdown`".to_owned());
     }
-    cluster.call(node, &MayStop).await.unwrap_or_else(|| Some("the node does not answer: ask it directly".to_owned()))
+    cluster
+        .call(node, &MayStop)
+        .await
+        .unwrap_or_else(|| Some("node is not responding (hint: run the command on that node)".to_owned()))
 }
 
 async fn own_objection(hub: &Hub) -> Option<String> {
-    leaving::objection(hub).await.map(|objection| leaving::explain(&hub.plane, objection))
+    let objection = leaving::objection(hub).await?;
+    let hint = objection.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
+    Some(format!("{}{hint}", leaving::explain(&hub.plane, objection)))
 }

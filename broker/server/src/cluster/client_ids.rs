@@ -112,9 +112,8 @@ pub(crate) fn handle(hub: &Hub, Connected { stamp, address, client_id }: Connect
     }
     replicas::yield_to_later(hub, &mut state);
     drop(state);
-    let here = identity.peer;
-    let client_id = client_id.escape_debug();
     let node = cluster
         .name_of(cluster.peers().iter().map(|peer| peer.id).find(|id| claim::is_by(stamp, *id)).unwrap_or(stamp.node));
-    tracing::warn!("Client {client_id} has connected from {address} to {node}: its connection from {here} is closed");
+    let _span = identity.span().entered();
+    tracing::warn!(node, new_peer = address.as_str(), "client connected to another node; closing its old connection");
 }

@@ -44,19 +44,18 @@ pub(crate) async fn drain_on_request(hub: &Hub) -> Result<(), CommandError> {
         return Ok(());
     }
     if !hub.replication.is_draining() {
-        return Err("`primer cluster resume` has ended the drain".into());
+        return Err("drain was canceled by `primer cluster resume`".into());
     }
     let why = explain(&hub.plane, objection(hub).await.unwrap_or(Objection::SessionsNotCopied));
-    Err(CommandError::unavailable(format!(
-        "{why}. This node goes on draining: run the command again, or `primer cluster resume`"
-    )))
+    Err(CommandError::unavailable(format!("node is still draining: {why}"))
+        .with_hint("run the command again to keep waiting, or run `primer cluster resume` to cancel"))
 }
 
 /// Returns an objection in words, with the other nodes that may be its cause.
 pub(crate) fn explain(plane: &Plane, objection: Objection) -> String {
     let trouble = |peer: &Peer| {
         let state = match &peer.member {
-            _ if !peer.is_steady() => "does not answer",
+            _ if !peer.is_steady() => "is not responding",
             member if member.is_draining && !member.is_witness => "is draining",
             member if member.is_full => "is full",
             _ => return None,

@@ -27,6 +27,7 @@ use primer::internal::{
     frontend::{CommandError, stored},
     tls::{self, TlsTransport},
 };
+use primer_diagnostic::{Context, Diagnostic};
 
 pub(crate) use self::arrivals::deliver;
 pub use crate::options::ClusterOptions;
@@ -52,11 +53,11 @@ const INVITATION: &str = "join";
 /// Key that only the node has that has created the cluster.
 const CREATED: &str = "created";
 
-pub(crate) const STILL_MEMBER: &str =
-    "the broker stops, but is still a member with messages: start it, and run `primer cluster leave` again";
-
-const IN_CLUSTER: &str = "this broker is in a cluster already: run `primer cluster leave` first. Unless it is the only \
-    node, start it with an empty data directory then";
+/// Returns the error of a node that stops before it has left its cluster.
+pub(crate) fn still_member() -> Diagnostic {
+    Diagnostic::new("failed to leave the cluster: node is shutting down, but is still a member and holds messages")
+        .with_hint("start the node and run `primer cluster leave` again")
+}
 
 /// Returns true for a table with the identity of a node, the secret of its cluster, or the other members.
 #[must_use]
@@ -128,7 +129,10 @@ pub(crate) fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder))
 pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     let Some(invitation) = invitation(&hub.settings, &hub.plane) else { return Ok(()) };
     if restore_hold::holds_cluster(&hub.plane.node) {
-        tracing::warn!("This broker was restored from a dump, and stays alone: `primer cluster join` connects it");
+        tracing::warn!(
+            hint = "run `primer cluster join` to rejoin the cluster",
+            "broker was restored from a backup; running standalone"
+        );
         return Ok(());
     }
     let transport = match &hub.settings.options().ports.transport {
@@ -137,7 +141,7 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     };
     prepare(hub, &invitation, transport);
     if tls::newest_secret(&hub.plane.node, &invitation.secret).check_unpublished().is_err() {
-        tracing::warn!("The secret of this cluster is a published example: run `primer cluster rotate`");
+        tracing::warn!(hint = "run `primer cluster rotate`", "cluster secret is a publicly known example value");
     }
     if hub.settings.options().cluster.is_remembered {
         let text = invitation.to_string();
@@ -158,9 +162,9 @@ fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
     let audit = move |node, from, is_proven| {
         let Some(hub) = weak.upgrade() else { return };
         if is_proven {
-            hub.diagnostics.audit_node(AuditKind::SignIn, node, from, "is new to the cluster, and knows its secret");
+            hub.diagnostics.audit_node(AuditKind::SignIn, node, from, "joined the cluster with a valid secret");
         } else {
-            hub.diagnostics.audit_node(AuditKind::Refusal, node, from, "does not know the secret of the cluster");
+            hub.diagnostics.audit_node(AuditKind::Refusal, node, from, "failed to authenticate: wrong cluster secret");
         }
     };
     TlsTransport::listen(
@@ -173,7 +177,7 @@ fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
 
 /// Logs the address of a transport that the node is going to use.
 fn announced(transport: TlsTransport) -> Arc<dyn Transport> {
-    tracing::info!("Listening for other nodes of the cluster on {}", transport.address());
+    tracing::info!(address = %transport.address(), "listening for cluster connections");
     Arc::new(transport)
 }
 
@@ -181,7 +185,7 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
     let options = &hub.settings.options().cluster;
     let mut node = options.node.clone();
     if node.is_witness {
-        tracing::info!("This node is a witness: it votes about logs, and takes no messages");
+        tracing::info!("running as a witness; this node votes in log elections but does not accept messages");
     }
     let table = hub.plane.node.table(OWN_TABLE);
     node.is_first = if options.secret.is_some() { node.seeds.is_empty() } else { table.get(CREATED).is_some() };
@@ -195,14 +199,14 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
 
 /// Joins a cluster while clients are connected, and remembers it for the next start. Without seeds, the cluster begins
 /// with this node. If no seed answers, nothing has changed.
-pub(crate) async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
+pub(crate) async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), Diagnostic> {
     let transport = listen_now(hub, invitation)?;
     let table = hub.plane.node.table(OWN_TABLE);
     let mut known = invitation.clone();
     if invitation.seeds.is_empty() {
         known.seeds = vec![own_address(&hub.settings)];
         // The sync below makes the row durable.
-        let _ = table.set(CREATED, Some(b"1")).map_err(|error| error.to_string())?;
+        let _ = table.set(CREATED, Some(b"1")).context("failed to save cluster membership")?;
     } else {
         transport.find_any(&invitation.seeds).await?;
     }
@@ -210,38 +214,45 @@ pub(crate) async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<
 }
 
 /// Joins the cluster that a restored broker has stayed away from. Its other nodes need not be running.
-pub(crate) async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), String> {
+pub(crate) async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), Diagnostic> {
     let transport = listen_now(hub, invitation)?;
     if let Some(why) = transport.find_refusal(&invitation.seeds).await {
-        return Err(format!("{why}. If the configuration has the old one, change it there, and restart the broker"));
+        let hint = "get the current secret with `primer cluster invite` on another node; \
+                    if the configuration contains the old one, update it and restart the broker";
+        return Err(why.with_hint(hint));
     }
     run_now(hub, invitation, transport).await
 }
 
-fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<TlsTransport, String> {
+fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<TlsTransport, Diagnostic> {
     match hub.plane.node.cluster() {
-        Some(_) => Err(IN_CLUSTER.to_owned()),
-        None => listen(hub, invitation).map_err(|error| {
-            format!("cannot listen on {} (cluster.bind): {error}", hub.settings.options().cluster.bind)
-        }),
+        Some(_) => Err(Diagnostic::new("broker is already a member of a cluster").with_hint(
+            "run `primer cluster leave` first; unless this is the only node, restart it with an empty data directory",
+        )),
+        None => listen(hub, invitation)
+            .with_context(|| format!("failed to bind cluster listener to {}", hub.settings.options().cluster.bind))
+            .hint("check the `cluster.bind` setting"),
     }
 }
 
-async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTransport) -> Result<(), String> {
+async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTransport) -> Result<(), Diagnostic> {
     prepare(hub, invitation, announced(transport));
     start(hub);
     for session in hub.registry.all() {
         session.lock().announce_all(hub);
     }
     retained_in_cluster::announce(&hub.plane);
-    restore_hold::release_cluster(&hub.plane.node).map_err(|error| error.to_string())?;
+    restore_hold::release_cluster(&hub.plane.node).context("failed to save cluster membership")?;
     hub.plane.node.backend().run_cluster();
     // A node whose configuration has the secret must be alone again once the operator has removed it there.
     let saved = Some(invitation.to_string()).filter(|_| hub.settings.options().cluster.secret.is_none());
     let table = hub.plane.node.table(OWN_TABLE);
-    let receipt = table.set(INVITATION, saved.as_deref().map(str::as_bytes)).map_err(|error| error.to_string())?;
-    let why = "the broker has joined, but the disk did not store that: check the disk, and join again after a restart";
-    receipt.durable().await.map_err(|_| why.to_owned())
+    let receipt =
+        table.set(INVITATION, saved.as_deref().map(str::as_bytes)).context("failed to save cluster membership")?;
+    receipt.durable().await.map_err(|_| {
+        Diagnostic::new("joined the cluster, but failed to write the membership to disk")
+            .with_hint("check the disk, then restart the broker and join again")
+    })
 }
 
 /// Stops a drained node, and lets the cluster forget it.
@@ -251,22 +262,23 @@ pub(crate) async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), CommandErr
     let is_drained = leaving::drain(hub, DRAIN_TIMEOUT).await;
     if is_drained {
         cluster.leave().await;
-        tracing::info!("This node has left its cluster");
+        tracing::info!("left the cluster");
     }
     // The other nodes refuse this one even if its own disk loses the news.
     let _ = tokio::time::timeout(STORE_TIMEOUT, hub.plane.node.sync()).await;
     hub.shutdown.request();
-    if is_drained { Ok(()) } else { Err(CommandError::unavailable(STILL_MEMBER)) }
+    if is_drained { Ok(()) } else { Err(CommandError::unavailable(still_member())) }
 }
 
 /// Ends a cluster whose only member is this node, and stops. The next start is that of a lone broker with its data.
 pub(crate) async fn dissolve(hub: &Hub) -> Result<(), CommandError> {
     if hub.settings.options().cluster.secret.is_some() {
-        return Err("this is the only node: start it without a secret or a join line, and then try again".into());
+        return Err(CommandError::invalid("cannot leave: this is the only node, and its cluster secret is configured")
+            .with_hint("restart the broker without a cluster secret or `--join`, then try again"));
     }
     let table = hub.plane.node.table(OWN_TABLE);
     for key in [INVITATION, CREATED, new_node::HAS_ACCOUNTS] {
-        table.set(key, None).map_err(|error| error.to_string())?;
+        table.set(key, None).context("failed to remove cluster membership")?;
     }
     stored(&hub.plane.node).await?;
     hub.shutdown.request();

@@ -114,7 +114,7 @@ fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool
     // Readers of `$SYS` may have no right to the topics.
     let mut public = json!(report);
     public.as_object_mut().and_then(|all| all.remove("changed_on_both_sides"));
-    tracing::info!("Merged with {}: {public}", report.other_side.join(", "));
+    tracing::info!(nodes = report.other_side.join(", "), report = %public, "network partition healed");
     let topic = |id: u64| format!("$SYS/broker/cluster/heal/{id}");
     let mut batch = Batch::of_task(hub);
     pipeline::publish_text(hub, &mut batch, &topic(report.id), public.to_string().as_bytes(), true);

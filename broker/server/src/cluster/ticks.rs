@@ -29,7 +29,7 @@ pub(crate) fn start(hub: &Arc<Hub>) {
         while let Err(error) = primer::internal::system::spawn(run(Arc::clone(&hub), cluster.clone())).await
             && error.is_panic()
         {
-            tracing::error!(%error, "the replication of sessions ended and is started again");
+            tracing::error!(%error, "session replication task failed; restarting it");
             hub.replication.sweep_at(0); // the panic may have ended a sweep
             sleep(IDLE_TICK).await;
         }
@@ -124,8 +124,10 @@ fn check_copies(hub: &Hub, alarm: &mut UnderReplicationAlarm, now_ms: u64) {
     let backend = hub.plane.node.backend();
     let short = hub.stats.counters.short.get() + backend.queue_copies().short;
     match alarm.update(now_ms, short, has_all_copies(&hub.replication) && backend.are_queues_in_step()) {
-        Some(true) => tracing::warn!("Messages have too few copies: check `primer cluster status`, and the disks"),
-        Some(false) => tracing::info!("All messages have their copies again"),
+        Some(true) => {
+            tracing::warn!(hint = "run `primer cluster status` and check the disks", "messages are under-replicated");
+        }
+        Some(false) => tracing::info!("all messages are fully replicated again"),
         None => {}
     }
 }

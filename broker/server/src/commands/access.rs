@@ -23,74 +23,74 @@ primer::internal::commands! {
     Changes "setRequirement": SetRequirement => AccessChanged;
 }
 
-/// Lists the users and the rules in force.
+/// Lists the active users and ACL rules.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GetAccess {}
 
-/// Users and rules in force at this node.
+/// Users and ACL rules in effect on this node.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AccountList {
-    /// Names of the users, sorted.
+    /// Usernames, sorted.
     pub users: Vec<String>,
-    /// Rules.
+    /// ACL rules.
     pub rules: Vec<AclRule>,
-    /// True if a command has made a login necessary.
+    /// Whether the login requirement was enabled at runtime.
     pub requires_login: bool,
-    /// True if a command has turned the rules on.
+    /// Whether ACL enforcement was enabled at runtime.
     pub requires_rule: bool,
-    /// True if this node admits clients without a login, at listeners that have no setting of their own.
+    /// Whether this node allows anonymous clients. Individual listeners can override this.
     pub admits_anonymous: bool,
-    /// File from which this node takes its users; missing if it has those of the cluster.
+    /// File that this node loads its users from. Null if it uses the cluster's users.
     pub users_file: Option<String>,
-    /// File from which this node takes its rules; missing if it has those of the cluster.
+    /// File that this node loads its ACL rules from. Null if it uses the cluster's rules.
     pub rules_file: Option<String>,
-    /// Settings of this node that give access beside these users and rules, each as a sentence.
+    /// Descriptions of settings on this node that grant access independently of these users and rules.
     pub exceptions: Vec<String>,
-    /// True if the rules apply at this node, because they are turned on or because the node has an ACL file.
+    /// Whether this node enforces ACL rules, either because they are enabled or because it has an ACL file.
     pub applies_rules: bool,
 }
 
-/// Takes the password file and the ACL file of this node into the cluster.
+/// Imports this node's password file and ACL file into the cluster.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ImportFiles {}
 
-/// Says what somebody may do at this node.
+/// Returns the effective permissions of a user on this node.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
 pub struct GetRights {
-    /// User name, or identifier of a registered device; missing for a client without a login.
+    /// Username or registered device ID. Omit for an anonymous client.
     pub user: Option<String>,
-    /// Topic or filter to decide about.
+    /// Topic or topic filter to check.
     pub topic: Option<String>,
 }
 
-/// Rights of somebody, as the broker applies them.
+/// Effective permissions of a user.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct EffectiveRights {
-    /// Sentences about the login, and about all that counts beside the rules.
+    /// Notes on how the user authenticates, and on settings other than ACL rules that affect access.
     pub summary: Vec<String>,
-    /// Rules that apply, each with its source.
+    /// Applicable ACL rules and where each is defined.
     pub rules: Vec<String>,
-    /// True if the broker requires a rule, and none applies.
+    /// Whether all access is denied because ACL rules are enforced and none applies.
     pub may_do_nothing: bool,
-    /// Decisions about reading and writing the topic; empty without a topic.
+    /// Results of the read and write checks. Empty if no topic was specified.
     pub decisions: Vec<AccessDecision>,
 }
 
-/// Decision about one use of a topic.
+/// Result of an access check for a topic.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AccessDecision {
     /// `read` or `write`.
     pub access: Access,
-    /// True if the broker allows it.
+    /// Whether access is allowed.
     pub is_allowed: bool,
-    /// Rule that decides.
+    /// Rule or setting that determined the result.
     pub reason: String,
 }
 
@@ -98,54 +98,54 @@ pub struct AccessDecision {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AccessChanged {
-    /// Nodes that have not confirmed the change. They apply it when they are back.
+    /// Nodes that did not confirm the change. They apply it when they reconnect.
     pub missing: Vec<String>,
-    /// True if the change is on the disk. Without a data directory, the change ends with the last running node.
+    /// Whether the change was written to disk. Without a data directory, it is lost when the last node stops.
     pub is_kept: bool,
-    /// Reason why the change does less than it seems to.
+    /// Warning if the change may not have the intended effect.
     pub warning: Option<String>,
 }
 
-/// Creates a user. Needs either `password` or `password_hash`.
+/// Creates a user. Requires either `password` or `password_hash`.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateUser {
-    /// User name.
+    /// Username.
     pub name: String,
-    /// Password. The broker keeps only a hash.
+    /// Password. The broker stores only its hash.
     pub password: Option<String>,
-    /// Hash of the password, as in a password file.
+    /// Password hash, in the format of a password file.
     pub password_hash: Option<String>,
-    /// Set of rights that becomes the first rules of a new user.
-    pub rights: Option<Preset>,
-    /// Topic that the device uses, for a set that is limited to one device. Defaults to the user name, or to
-    /// `zigbee2mqtt` for that set.
+    /// Permission preset that determines the user's initial ACL rules.
+    pub permissions: Option<Preset>,
+    /// Device topic, for presets that are limited to one device. Defaults to the username, or to
+    /// `zigbee2mqtt` for the preset of that name.
     pub topic: Option<String>,
 }
 
-/// Replaces all rules that grant a user access with a set of permissions. Rules that deny access are kept.
+/// Replaces a user's allow rules with a permission preset. Deny rules are kept.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetRights {
-    /// User name.
+    /// Username.
     pub name: String,
-    /// New set of permissions.
-    pub rights: Preset,
+    /// New permission preset.
+    pub permissions: Preset,
     /// Topic that the device uses, as in [`CreateUser`].
     pub topic: Option<String>,
 }
 
-/// Changes the password of a user. Whatever the old password has opened ends.
+/// Changes a user's password, and closes connections that used the old one.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SetPassword(pub CreateUser);
 
-/// Deletes a user with the rules for that name. Whatever the user has opened ends.
+/// Deletes a user and the user's allow rules, and closes the user's connections.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteUser {
-    /// User name.
+    /// Username.
     pub name: String,
 }
 
@@ -159,24 +159,24 @@ pub struct AddAclRule(pub AclRule);
 #[serde(transparent)]
 pub struct RemoveAclRule(pub AclRule);
 
-/// Turns a requirement on or off. Turning it off does not loosen what the configuration requires.
+/// Enables or disables an access requirement. Requirements set in the configuration cannot be disabled.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetRequirement {
-    /// Requirement.
+    /// Requirement to change.
     pub name: Requirement,
-    /// True to turn it on.
+    /// Whether to enable the requirement.
     pub is_on: bool,
 }
 
-/// Condition that clients can be made to meet.
+/// Access requirement that can be enforced for clients.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Requirement {
-    /// Clients need a user name and a password.
+    /// Clients must log in with a username and password.
     Login,
-    /// Clients may do only what a rule allows.
+    /// Clients can only access topics that an ACL rule allows.
     Rule,
 }

@@ -25,25 +25,25 @@ primer::internal::commands! {
 }
 
 primer::internal::requests! {
-    /// Lists all nodes as this one sees them.
+    /// Lists all nodes as seen from this node.
     GetStatus {}
-    /// Begins a cluster, or repeats its invitation.
+    /// Creates a cluster, or returns the invitation of the existing one.
     Create {}
-    /// Gives all nodes a new secret.
+    /// Rotates the cluster secret on all nodes.
     Rotate {}
-    /// Drains this node, lets the cluster forget it, and stops it.
+    /// Drains this node, removes it from the cluster, and stops it.
     Leave {}
-    /// Lets the forgotten node with the identifier `node` in again.
+    /// Allows the removed node with the ID `node` to rejoin.
     Readmit { node: String }
-    /// Says whether `node`, by default this one, may be stopped now.
+    /// Checks whether `node` (by default, this node) can be stopped safely.
     Ready { node: Option<String> }
     /// Hands the sessions of this node to the other nodes.
     Drain {}
-    /// Ends the draining.
+    /// Stops draining this node.
     Resume {}
     /// Lists the reports of the last network partitions, from all nodes or from one `node`.
     ListHeals { node: Option<String> }
-    /// Makes this node the only voter about logs. `accept_loss` has to be true.
+    /// Makes this node the only voter for logs. `accept_loss` must be true.
     Promote { accept_loss: Option<bool> }
 }
 
@@ -72,61 +72,61 @@ pub struct Forget {
     pub force: bool,
 }
 
-/// Nodes and links of a cluster, as one node sees them.
+/// Cluster nodes and links, as seen from one node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Members {
     /// All nodes.
     pub nodes: Vec<Member>,
-    /// Pairs without a direct connection.
+    /// Pairs of nodes that cannot connect directly.
     pub blocked: Vec<BlockedLink>,
-    /// Nodes that vote about logs.
+    /// Nodes that vote in log leader elections.
     pub voters: Vec<ReplicaInfo>,
-    /// True if all nodes know the voters.
+    /// Whether all nodes know the current set of voters.
     pub are_voters_known: bool,
 }
 
-/// Node of a cluster.
+/// Cluster member.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Member {
-    /// Identifier.
+    /// Node ID.
     pub id: String,
-    /// Name.
+    /// Node name.
     pub name: String,
-    /// Site.
+    /// Zone that the node is in.
     pub zone: String,
-    /// Version of Primer.
+    /// Primer version.
     pub version: String,
-    /// Addresses for other nodes.
+    /// Addresses advertised to other nodes.
     pub addresses: Vec<String>,
-    /// `here`, `syncing`, `connected`, `silent` or `lost`.
+    /// Connection state: `here`, `syncing`, `connected`, `silent` or `lost`.
     pub state: String,
-    /// True while the node hands its sessions over.
+    /// Whether the node is handing over its sessions to other nodes.
     pub is_draining: bool,
-    /// True if the node only votes about logs.
+    /// Whether the node is a witness, which only votes in log leader elections.
     pub is_witness: bool,
-    /// True for a program that embeds queues.
+    /// Whether the node is embedded in an application.
     pub is_program: bool,
-    /// True while data of the node lacks a copy at a node or in a zone that should have one.
+    /// Whether some of the node's data still has to be replicated to another node or zone.
     pub is_rebalancing: bool,
-    /// True if the node lacks room for copies.
+    /// Whether the node is out of space for replicas.
     pub is_full: bool,
-    /// True if the disk has failed, hangs or has no free space.
+    /// Whether the node's disk has failed, is unresponsive or is full.
     pub is_unwritable: bool,
-    /// True if the link comes and goes.
+    /// Whether the link to the node is flapping.
     pub is_unsteady: bool,
-    /// True if messages to or from the node wait for seconds.
+    /// Whether messages to or from the node are delayed by seconds.
     pub is_slow: bool,
-    /// Address of a second machine that runs as this node.
+    /// Address of another machine that is using the same node ID.
     pub copy_at: Option<String>,
-    /// `ahead` or `behind`, if the clock is far off.
+    /// `ahead` or `behind` if the node has significant clock skew.
     pub clock: Option<String>,
-    /// Node that relays the link.
+    /// Node that relays traffic to this node, if there is no direct link.
     pub through: Option<String>,
-    /// Time since the last sign of life.
+    /// Milliseconds since the node was last heard from.
     pub heard_ms_ago: Option<u64>,
-    /// Bytes that wait for the link.
+    /// Bytes waiting to be sent to the node.
     pub waiting_bytes: Option<u64>,
 }
 
@@ -134,9 +134,9 @@ pub struct Member {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BlockedLink {
-    /// Node that does not reach the other one.
+    /// Node that cannot connect.
     pub from: String,
-    /// Other node.
+    /// Node that it cannot reach.
     pub to: String,
 }
 
@@ -180,26 +180,26 @@ pub struct Left {
 pub struct Forgotten {
     /// Name from the request.
     pub name: String,
-    /// Identifier.
+    /// Node ID.
     pub id: String,
 }
 
 /// Node that may join again.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Readmitted {
-    /// Identifier.
+    /// Node ID.
     pub id: String,
 }
 
-/// Verdict on stopping a node.
+/// Result of checking whether a node can be stopped safely.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Readiness {
-    /// True if the node may be stopped.
+    /// Whether the node can be stopped safely.
     pub is_ready: bool,
-    /// Reasons against stopping the node.
+    /// Reasons why the node should not be stopped yet.
     pub objections: Vec<String>,
-    /// Number of messages that are never copied; unknown for another node.
+    /// Number of messages in local queues, which are not replicated. Null for remote nodes.
     pub only_here: Option<usize>,
 }
 
@@ -210,52 +210,52 @@ pub struct Uncopied {
     pub only_here: usize,
 }
 
-/// Reports of the last network partitions.
+/// Reports of recent network partitions.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Heals {
     /// Reports, oldest first.
     pub heals: Vec<Heal>,
-    /// Nodes that have not answered.
+    /// Nodes that did not respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
 }
 
-/// Report about the end of a network partition.
+/// Report on a healed network partition.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Heal {
-    /// Node that has written the report. Only lists have this field.
+    /// Node that wrote the report. Present only in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Time of the merge, in milliseconds since 1970.
+    /// Time when the partition healed, in milliseconds since the Unix epoch.
     pub id: u64,
-    /// Nodes that this one has reached all the time.
+    /// Nodes that stayed reachable during the partition.
     pub this_side: Vec<String>,
-    /// Nodes that have returned.
+    /// Nodes that were unreachable during the partition.
     pub other_side: Vec<String>,
-    /// Duration of the partition.
+    /// Duration of the partition in milliseconds.
     pub duration_ms: u64,
-    /// True if the copies were in step at the time of the report.
+    /// Whether all replicas were in sync when the report was written.
     pub is_complete: bool,
-    /// Messages that this node has accepted with too few copies.
+    /// Messages that this node accepted with too few replicas.
     pub under_replicated: u64,
-    /// Messages from the other side.
+    /// Messages merged from the other side.
     pub merged: u64,
-    /// Messages from the other side, by queue.
+    /// Messages merged from the other side, by queue.
     pub merged_by_queue: BTreeMap<String, u64>,
-    /// Queues that this node has taken over.
+    /// Queues that this node took over.
     pub queues_adopted: u64,
-    /// Sessions that this node has taken over.
+    /// Sessions that this node took over.
     pub sessions_adopted: u64,
-    /// Sessions that have come here with their clients.
+    /// Sessions that moved to this node when their clients reconnected.
     pub sessions_moved: u64,
-    /// Wills that this node has published for a lost node.
+    /// Will messages that this node published on behalf of an unreachable node.
     pub wills_adopted: u64,
-    /// Retained wills that were taken back.
+    /// Retained will messages that were withdrawn.
     pub wills_withdrawn: u64,
     /// Connections closed because their clients had connected on the other side.
     pub conflicts: u64,
-    /// Values that both sides have changed. Empty for viewers.
+    /// Values that were changed on both sides. Empty for the viewer role.
     pub changed_on_both_sides: Vec<serde_json::Value>,
 }

@@ -17,22 +17,22 @@ pub struct Reload {}
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Reloaded {
-    /// Changes that are in effect now.
+    /// Changes that were applied.
     pub applied: Vec<KeyChange>,
-    /// Errors, each with the part that stays as it was.
+    /// Errors for the parts of the configuration that could not be applied.
     pub failed: Vec<String>,
-    /// Changes since the start that only a restart applies.
+    /// Changes since startup that require a restart.
     pub needs_restart: Vec<KeyChange>,
-    /// Remarks on the configuration, and on changes that take effect later.
+    /// Warnings about the configuration and about changes that take effect later.
     pub warnings: Vec<String>,
 }
 
-/// Change of one key, or of one table.
+/// Change to a setting or section.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KeyChange {
-    /// Full name, such as `mqtt.max_qos`.
+    /// Full name of the setting, such as `mqtt.max_qos`.
     pub key: String,
-    /// Old and new value, without secrets.
+    /// Old and new values, with secrets redacted.
     pub change: String,
 }

@@ -17,14 +17,14 @@ primer::internal::requests! {
     SetLevel { level: String, seconds: Option<u64>, node: Option<String> }
 }
 
-/// Log level, present or wanted.
+/// Current or requested log level.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct LogLevel {
     /// Level, or a filter such as `primer_broker=debug`.
     pub level: String,
-    /// Time until the configured level returns: 600 by default, a day at most.
+    /// Seconds until the configured level is restored. Defaults to 600; the maximum is one day.
     pub seconds: Option<u64>,
 }
 
@@ -32,14 +32,14 @@ pub struct LogLevel {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LogLevels {
-    /// Level of the node that is named, or else of the node that is asked.
+    /// Log level of the specified node, or of the node that received the request.
     pub level: String,
-    /// Time until the configured level returns at that node.
+    /// Seconds until that node restores its configured level.
     pub seconds: Option<u64>,
     /// Levels of the other nodes, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_nodes: BTreeMap<String, LogLevel>,
-    /// Nodes that have not answered.
+    /// Nodes that did not respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
 }

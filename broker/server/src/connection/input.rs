@@ -40,7 +40,7 @@ pub(super) fn poll_read<S: AsyncRead + Unpin>(
     match Pin::new(stream).poll_read(cx, buffer) {
         Poll::Pending => Poll::Pending,
         Poll::Ready(Ok(())) if buffer.filled().is_empty() => {
-            Poll::Ready(Err(Ending::lost("the client closed the connection")))
+            Poll::Ready(Err(Ending::lost("connection closed by client")))
         }
         Poll::Ready(Ok(())) => Poll::Ready(Ok(buffer.filled().len())),
         Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {

@@ -294,7 +294,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let before_last = rest.len().saturating_sub(activity.last_packet_len);
             let part = if before_last > 0 { &rest[..before_last] } else { rest };
             match ready!(Pin::new(&mut self.stream).poll_write(cx, part))? {
-                0 => return Poll::Ready(Err(io::Error::other("the socket takes no more bytes"))),
+                0 => return Poll::Ready(Err(io::Error::other("failed to write to socket: zero bytes written"))),
                 n => {
                     activity.written += n;
                     activity.is_unflushed = true;
@@ -392,7 +392,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.activity.pending.capacity() < carried + READ_BUFFER_BYTES {
             let charges = self.activity.charges.get_or_insert_default();
             if carried > READ_BUFFER_BYTES && growth >= charges.tenant.room(&self.hub.plane.budget) {
-                let why = "no memory for a large packet".to_owned();
+                let why = "not enough memory to receive packet".to_owned();
                 return Poll::Ready(Err(Ending::told(ReasonCode::QUOTA_EXCEEDED, Some(why))));
             }
             self.activity.pending.reserve_exact(growth);
@@ -666,7 +666,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 let is_expired =
                     reason == ReasonCode::NOT_AUTHORIZED && self.identity.is_expired(self.hub.plane.clock.unix_ms());
-                Err(Ending::told(reason, is_expired.then(|| "the login has expired".to_owned())))
+                Err(Ending::told(reason, is_expired.then(|| "credentials expired".to_owned())))
             }
             (None, Some(why)) => Err(Ending::lost(why.clone())),
             (None, None) => Ok(true),
@@ -745,7 +745,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // A socket that is lost, or too slow for the last packet, is closed anyway.
         let linger = if self.hub.shutdown.is_stopping() { LINGER_AT_STOP } else { LINGER };
         if let Ok(Err(error)) = timeout(linger, close).await {
-            tracing::trace!(%error, "the last bytes were not written");
+            tracing::trace!(%error, "failed to flush connection before closing");
         }
     }
 }
@@ -784,8 +784,9 @@ impl<S> Connection<S> {
         }
         if has_other_rules || !self.counted.listener().keeps(&self.identity) {
             let listener = self.counted.listener().name();
-            let client = &*self.identity.client_id;
-            tracing::info!(client, listener, "is disconnected, because its listener is closed or has changed");
+            self.identity.span().in_scope(|| {
+                tracing::info!(listener, "listener was removed or reconfigured; disconnecting client");
+            });
             self.session.lock().attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
         }
     }
@@ -1014,7 +1015,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn check_reading(&self, state: &SessionState) -> Option<Violation> {
         state.never_reads(&self.hub.settings).then(|| {
             self.hub.stats.counters.totals.slow_closed.add(1);
-            let detail = "the client causes answers and does not read them";
+            let detail = "client is sending requests without reading the responses";
             Violation::with(ReasonCode::QUOTA_EXCEEDED, "MQTT5 4.13.1", detail)
         })
     }
@@ -1061,7 +1062,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Step::Authenticate(outcome) => ending = self.authenticate_again(outcome).err(),
                 Step::Disconnect { with_will, session_expiry_s } => {
                     let will_action = if *with_will { WillAction::WithWill } else { WillAction::Clean };
-                    let why = "the client said goodbye".to_owned();
+                    let why = "client sent DISCONNECT".to_owned();
                     ending = Some(Ending { will_action, tell: None, why, session_expiry_s: *session_expiry_s });
                 }
                 Step::Nothing | Step::Credit | Step::Delivered { .. } => {}
@@ -1095,7 +1096,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Handles a step of a re-authentication (MQTT 5.0, 4.12.1). Other packets are still handled in the meantime.
     fn authenticate_again(&mut self, outcome: &Outcome<'_>) -> Result<(), Ending> {
-        let ended = |reason| Ending::told(reason, Some("re-authentication".to_owned()));
+        let ended = |reason| Ending::told(reason, Some("re-authentication failed".to_owned()));
         let method = self.session.lock().active.machine.authentication_method().unwrap_or_default().to_owned();
         match outcome.reason {
             ReasonCode::RE_AUTHENTICATE => {

@@ -6,13 +6,15 @@ use std::{
 };
 
 use tokio::io::{AsyncRead, AsyncWrite};
+use tracing::Instrument;
 
 use super::Connection;
 
 /// Future of a connection's task.
 ///
 /// An `async` block would be larger than the [`Connection`], and tokio rounds the size of a task up to a multiple of
-/// 128 bytes. Opening and closing are boxed, so that an open connection uses no memory for them.
+/// 128 bytes. Opening and closing are boxed, so that an open connection uses no memory for them. For the same reason,
+/// only these two phases run in the connection's span.
 pub(crate) enum ConnectionTask<S> {
     /// The handshake, which gives `None` if there is nothing to serve.
     Opening(Pin<Box<dyn Future<Output = Option<Connection<S>>> + Send>>),
@@ -35,7 +37,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Future for ConnectionTa
                 Self::Open(connection) => {
                     let Err(ending) = connection.drive(cx) else { return Poll::Pending };
                     if let Self::Open(connection) = std::mem::replace(task, Self::Closed) {
-                        *task = Self::Closing(Box::pin(connection.finish(ending)));
+                        let span = connection.identity.span();
+                        *task = Self::Closing(Box::pin(connection.finish(ending).instrument(span)));
                     }
                 }
                 Self::Closing(closing) => return closing.as_mut().poll(cx),

@@ -86,8 +86,10 @@ impl Audit {
         }
         match series {
             Series::Repetitions { .. } => {}
-            Series::RestOf(_) => entry.what = format!("too many to list from this address; the first: {}", entry.what),
-            Series::Rest => entry.what = format!("too many to list from all addresses; the first: {}", entry.what),
+            Series::RestOf(_) => {
+                entry.what = format!("too many events from this address to list; first event: {}", entry.what);
+            }
+            Series::Rest => entry.what = format!("too many events to list; first event: {}", entry.what),
         }
         let key = state.next_key(&entry);
         write(node, &key, &entry);

@@ -3,6 +3,7 @@
 //! [`model`] has the answers of `$CONTROL/broker/v1` (docs/design/operation.md#inspection).
 
 pub(crate) mod audit;
+pub mod expiry;
 pub(crate) mod incidents;
 pub mod model;
 pub(crate) mod packets;
@@ -16,15 +17,25 @@ use primer::{
     Node,
     internal::{cluster::NodeId, frontend::Clock, storage::Report},
 };
+use primer_diagnostic::Diagnostic;
 
 use self::{
     audit::Audit,
-    incidents::{Event, Incidents},
+    expiry::Expiry,
+    incidents::{CONNECT_REFUSED, Event, Incidents},
     model::{AuditEntry, AuditKind, Kind, cut},
     topics::RecentTopics,
     trace::Watch,
 };
 use crate::access::{Identity, without_secret};
+
+/// Formats an error for a place that has no separate field for the hint, such as an MQTT Reason String.
+pub(crate) fn with_inline_hint(Diagnostic { message, hint }: &Diagnostic) -> String {
+    match hint {
+        Some(hint) => format!("{message} (hint: {hint})"),
+        None => message.clone(),
+    }
+}
 
 /// Records of one node.
 pub(crate) struct Diagnostics {
@@ -36,8 +47,8 @@ pub(crate) struct Diagnostics {
     pub(crate) audit: Audit,
     pub(crate) watch: Watch,
     pub(crate) topics: RecentTopics,
-    /// Expiry of each listener's certificate, in seconds since 1970.
-    pub(crate) certificates: Mutex<BTreeMap<String, i64>>,
+    /// Expiries of the certificate files of each listener.
+    pub(crate) certificates: Mutex<BTreeMap<String, Vec<Expiry>>>,
     report: OnceLock<Report>,
 }
 
@@ -71,21 +82,21 @@ impl Diagnostics {
         self.incidents.note(now_ms, || self.clock.unix_ms(), event);
         self.watch.tell_event(now_ms, event);
         if let Some(identity) = event.identity.filter(|_| event.is_denial()) {
-            let what = format!("{} {}", event.detail, cut(event.topic));
+            // The detail of a rejected CONNECT already names the will topic.
+            let what = if event.topic.is_empty() || event.reason == CONNECT_REFUSED {
+                event.detail.to_string()
+            } else {
+                format!("{}: {}", event.detail, cut(event.topic))
+            };
             // An attempt to give commands must not pass for a repetition of a harmless refusal.
             let reason = if event.topic.starts_with("$CONTROL") { cut(event.topic) } else { event.reason };
-            self.audit_as(AuditKind::Refusal, identity, reason, what.trim_end());
+            self.audit_as(AuditKind::Refusal, identity, reason, &what);
         }
     }
 
     /// Records a change in the log, in the audit trail, and as an incident.
     pub(crate) fn note_change(&self, by: &Identity, reason: &str, what: &str) {
-        tracing::info!(
-            "Change by {:?} from {}: {}",
-            cut(by.username.as_ref().unwrap_or(&by.client_id)),
-            by.peer,
-            cut(what).escape_debug()
-        );
+        by.span().in_scope(|| tracing::info!(change = cut(what), "applied administrative change"));
         self.note(&Event::of(Kind::Change, by, reason, &what));
         self.audit(AuditKind::Change, by, what);
     }

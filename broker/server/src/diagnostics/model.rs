@@ -1,4 +1,4 @@
-//! Answers of `$CONTROL/broker/v1`. Rates are per second. Long names, topics and payloads are cut.
+//! Responses of `$CONTROL/broker/v1`. Rates are per second. Long names, topics and payloads are truncated.
 
 use std::{
     collections::BTreeMap,
@@ -7,43 +7,45 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use crate::limits::cut;
+
 /// State of a cluster, or of one node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Overview {
-    /// Name of the node that was asked.
+    /// Name of the node that handled the request.
     pub node: String,
-    /// Nodes that the figures are about, by name.
+    /// Nodes included in these statistics, sorted by name.
     pub nodes: Vec<NodeShare>,
-    /// Nodes that have not answered in time.
+    /// Nodes that did not respond in time.
     pub missing: Vec<String>,
-    /// Time since the start of the node that was asked.
+    /// Uptime of the node that handled the request.
     pub uptime_ms: u64,
-    /// Present troubles, worst first.
+    /// Active alarms, most severe first.
     pub alarms: Vec<Finding>,
-    /// Sessions with a connection.
+    /// Number of connected clients.
     pub connected: u64,
-    /// Other sessions.
+    /// Number of offline sessions.
     pub away: u64,
-    /// Messages from clients.
+    /// Messages received from clients per second.
     pub in_rate: f64,
-    /// Messages to clients.
+    /// Messages sent to clients per second.
     pub out_rate: f64,
     /// Messages in sessions and queues.
     pub waiting: u64,
-    /// Messages dropped or refused since the start.
+    /// Messages dropped or rejected since startup.
     pub dropped: u64,
-    /// First clients in the requested order.
+    /// Top clients in the requested sort order.
     pub clients: Vec<ClientRow>,
     /// Busiest flows.
     pub flows: Vec<Flow>,
     /// Longest queues.
     pub queues: Vec<QueueRow>,
-    /// Sums over the stores of the nodes; missing for brokers in memory.
+    /// Storage totals of all nodes. Omitted if there is no data directory.
     pub store: Option<StoreRow>,
-    /// Time of the figures, in milliseconds since 1970.
+    /// Time of the snapshot, in Unix milliseconds.
     pub unix_ms: u64,
-    /// Number of flows, listed or not.
+    /// Total number of flows, including those not listed.
     pub flow_count: u64,
 }
 
@@ -60,7 +62,7 @@ pub struct Selection {
     pub node: Option<String>,
 }
 
-/// Share of one node in an overview.
+/// Statistics of one node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NodeShare {
@@ -68,11 +70,11 @@ pub struct NodeShare {
     pub name: String,
     /// Connected clients.
     pub connected: u64,
-    /// Messages from clients.
+    /// Messages received from clients per second.
     pub in_rate: f64,
-    /// Messages to clients.
+    /// Messages sent to clients per second.
     pub out_rate: f64,
-    /// Figures of the store; missing for a broker in memory.
+    /// Storage statistics. Omitted if there is no data directory.
     pub store: Option<StoreRow>,
 }
 
@@ -80,64 +82,64 @@ pub struct NodeShare {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LiveTopics {
-    /// Time of the answer, in milliseconds since 1970.
+    /// Time of the response, in Unix milliseconds.
     pub unix_ms: u64,
-    /// Topics, the one with the latest message first.
+    /// Topics, most recently used first.
     pub topics: Vec<TopicRow>,
-    /// True if topics may be missing, because there are too many.
+    /// True if the list was truncated.
     pub is_estimate: bool,
-    /// Nodes that have not answered in time.
+    /// Nodes that did not respond in time.
     pub missing: Vec<String>,
 }
 
-/// Topic in use.
+/// An active topic.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TopicRow {
-    /// Messages.
+    /// Messages per second.
     pub rate: f64,
     /// Latest message, with up to 1 KiB of its payload.
     pub last: Passed,
 }
 
-/// Session with its client.
+/// A client and its session.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClientRow {
     /// Client identifier.
     pub id: String,
-    /// Node that has the session.
+    /// Node that owns the session.
     pub node: String,
     /// User name of the last connection.
     pub user: Option<String>,
-    /// Address of the client; missing without a connection.
+    /// Client address. Omitted if the client is offline.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub from: Option<SocketAddr>,
     /// Messages from the client.
     pub in_rate: f64,
     /// Messages to the client.
     pub out_rate: f64,
-    /// Bytes in both directions.
+    /// Bytes sent and received per second.
     pub byte_rate: f64,
-    /// Messages for the client dropped or refused.
+    /// Messages for this client dropped or rejected per second.
     pub drop_rate: f64,
-    /// Messages in the session, sent or not.
+    /// Queued and in-flight messages.
     pub waiting: u64,
     /// Lower bound for the age of the oldest message.
     pub oldest_ms: Option<u64>,
-    /// Sent messages without an acknowledgement.
+    /// In-flight messages.
     pub unacknowledged: u64,
     /// Time since the last packet of a connected client.
     pub heard_ms_ago: Option<u64>,
 }
 
-/// Similar topics with the same destinations.
+/// A group of similar topics that have the same destinations.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Flow {
-    /// Client identifiers. Similar identifiers are joined, as in `plc-* (40)`.
+    /// Client IDs. Similar IDs are grouped, as in `plc-* (40)`.
     pub publishers: Vec<String>,
-    /// Topics, with `+` for differing levels.
+    /// Topic pattern, with `+` for the levels that vary.
     pub topic: String,
     /// Rules of stage `ingress`. Rules of stage `queued` appear as queues.
     pub rules: Vec<String>,
@@ -145,31 +147,31 @@ pub struct Flow {
     pub queues: Vec<String>,
     /// Subscribers and share groups.
     pub subscribers: Vec<String>,
-    /// True if a destination writes the messages to the disk.
+    /// True if any destination stores the messages on disk.
     pub is_stored: bool,
-    /// Messages.
+    /// Messages per second.
     pub rate: f64,
-    /// Bytes of payloads.
+    /// Payload bytes per second.
     pub byte_rate: f64,
-    /// True if the rates come from samples.
+    /// True if the rates are estimated from samples.
     pub is_estimate: bool,
-    /// Drops and refusals of the last seconds. The figures are counted, not sampled.
+    /// Recent drops and rejections. These are exact counts, not samples.
     pub losses: Vec<Loss>,
     /// Last sampled messages, newest first.
     pub samples: Vec<Passed>,
 }
 
-/// Dropped or refused messages of a flow.
+/// Messages of a flow that were dropped or rejected.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Loss {
-    /// Subscriber of a drop, or publisher of a refusal. With several clients, the latest.
+    /// Most recently affected client: the subscriber for a drop, or the publisher for a rejection.
     pub client: String,
     /// Stable name of the reason.
     pub reason: String,
-    /// Warning for a refusal, fault for a drop, and fine if a client or a rule has asked for the drop.
+    /// `warning` for a rejection, `fault` for a drop, and `fine` for a drop that a client or rule requested.
     pub severity: Severity,
-    /// Messages.
+    /// Messages per second.
     pub rate: f64,
 }
 
@@ -191,11 +193,11 @@ pub struct Passed {
     pub retain: bool,
     /// Size of the payload.
     pub bytes: u64,
-    /// Beginning of the payload; missing without the right to see payloads.
+    /// Start of the payload. Omitted if the caller is not allowed to see payloads.
     pub text: Option<String>,
-    /// Time until the acknowledgement in microseconds. A connection measures one publish at a time.
+    /// Acknowledgment latency in microseconds, if this publish was timed.
     pub ack_us: Option<u64>,
-    /// Reason, if the measured acknowledgement was a refusal.
+    /// Rejection reason, if this publish was timed and rejected.
     pub refusal: Option<String>,
 }
 
@@ -228,25 +230,25 @@ pub struct QueueRow {
     pub oldest_ms: Option<u64>,
     /// Consumers of all groups.
     pub consumers: u64,
-    /// Messages at consumers.
+    /// Messages delivered but not yet acknowledged.
     pub leased: u64,
-    /// New messages.
+    /// Messages enqueued per second.
     pub in_rate: f64,
-    /// Acknowledged messages.
+    /// Messages acknowledged per second.
     pub out_rate: f64,
-    /// Time until its own or the disk's high watermark at the present growth; 0 for a queue that refuses messages.
+    /// Estimated time until the queue or the disk is full. 0 if the queue is already rejecting messages.
     pub full_in_ms: Option<u64>,
     /// True while deliveries are paused.
     pub is_paused: bool,
-    /// Share of the high watermark in use, from 0 to 1.
+    /// Fraction of the queue limit in use, from 0 to 1.
     pub fill: f64,
-    /// Consuming clients. Similar identifiers are joined.
+    /// Consumers. Similar client IDs are grouped.
     pub clients: Vec<String>,
     /// Consuming clients that have reached their limit of unacknowledged messages.
     pub at_limit: Vec<String>,
-    /// Time until the queue is empty at the present rates.
+    /// Estimated time until the queue is empty.
     pub empty_in_ms: Option<u64>,
-    /// True if a group has consumers, and a backlog that is a minute old and does not shrink.
+    /// True if a group with consumers has a backlog that is over a minute old and is not shrinking.
     pub is_behind: bool,
     /// True if the queue has dropped its oldest messages within the last minute, or is still near that limit.
     pub is_trimming: bool,
@@ -254,9 +256,9 @@ pub struct QueueRow {
     pub last_trim: Option<String>,
     /// Ordering key whose first message keeps failing while many others wait behind it.
     pub blocked_key: Option<String>,
-    /// Group for which messages wait, and that has no consumer.
+    /// A group that has a backlog but no consumers.
     pub unattended: Option<String>,
-    /// True if the figures are those of the queue's leader. Other nodes do not see all of its traffic.
+    /// True if the statistics come from the queue's leader. Other nodes do not see all of its traffic.
     #[serde(rename = "is_from_home")]
     pub is_from_leader: bool,
 }
@@ -269,11 +271,11 @@ pub struct StoreRow {
     pub written_today_bytes: u64,
     /// Daily write budget; 0 for none.
     pub daily_budget_bytes: u64,
-    /// Bytes written.
+    /// Bytes written per second.
     pub write_rate: f64,
-    /// Bytes of payloads among the written bytes.
+    /// Payload bytes written per second.
     pub payload_rate: f64,
-    /// Commits.
+    /// Commits per second.
     pub commit_rate: f64,
     /// Bytes of live records.
     pub live_bytes: u64,
@@ -281,11 +283,11 @@ pub struct StoreRow {
     pub file_bytes: u64,
     /// Disk limit.
     pub limit_bytes: u64,
-    /// Time until the disk is at its high watermark, at the growth of the last five minutes; none without growth.
+    /// Estimated time until the disk limit is reached, based on the last five minutes. Omitted if usage is not growing.
     pub full_in_ms: Option<u64>,
 }
 
-/// Order of clients. Figures descend.
+/// Sort order for clients. Numbers are sorted in descending order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -305,7 +307,7 @@ pub enum Sort {
     Name,
 }
 
-/// Weight of a finding.
+/// Severity of a finding.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -313,53 +315,59 @@ pub enum Severity {
     /// Nothing is wrong.
     #[default]
     Fine,
-    /// Messages can be late or missing.
+    /// Messages may be delayed or lost.
     Warning,
-    /// Messages do not arrive.
+    /// Messages are not being delivered.
     Fault,
 }
 
-/// Alarm, or step on the way of a message.
+/// An alarm, or the result of one diagnostic check.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Finding {
-    /// Weight.
+    /// Severity.
     pub severity: Severity,
     /// Stable name of the check, for scripts.
     pub name: String,
-    /// The finding as a sentence.
+    /// Description of the finding.
     pub text: String,
-    /// Remedy; empty if there is nothing to do.
-    pub advice: String,
-    /// Client that an alarm is about.
+    /// Suggested fix. Empty if no action is needed.
+    pub hint: String,
+    /// Client that the alarm is about.
     pub client: Option<String>,
-    /// Queue that an alarm is about.
+    /// Queue that the alarm is about.
     pub queue: Option<String>,
-    /// Bridge that an alarm is about.
+    /// Bridge that the alarm is about.
     pub bridge: Option<String>,
-    /// Log that an alarm is about.
+    /// Log that the alarm is about.
     pub log: Option<String>,
-    /// Node that an alarm is about. Other nodes raise the alarm.
+    /// Rule that the alarm is about.
+    pub rule: Option<String>,
+    /// Why messages or requests were dropped or rejected. Each cause has its own alarm.
+    pub cause: Option<String>,
+    /// Node that the alarm is about. It is raised by the other nodes.
     pub node: Option<String>,
-    /// Nodes that raise the alarm; empty for a broker that is alone.
+    /// Nodes that raised the alarm. Empty for a standalone broker.
     pub nodes: Vec<String>,
 }
 
-/// Way of a message to a client.
+/// Diagnosis of why a client cannot connect, publish or receive messages.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Why {
-    /// True if no step is a fault.
-    pub arrives: bool,
-    /// Node that knows the client best, and has found the steps.
+    /// True if no check failed.
+    pub is_ok: bool,
+    /// ID of the client that was checked. If the request named a user, this is one of that user's clients.
+    pub client: String,
+    /// Node that ran the checks.
     pub node: String,
-    /// Nodes that have not answered in time.
+    /// Nodes that did not respond in time.
     pub missing: Vec<String>,
-    /// Steps up to the first fault.
+    /// Checks, up to the first one that failed.
     pub steps: Vec<Finding>,
     /// Dropped messages of the session, by reason.
     pub drops: BTreeMap<String, u64>,
-    /// Last incidents of the client or the topic, newest first.
+    /// Recent incidents of the client or the topic, newest first.
     pub incidents: Vec<Incident>,
 }
 
@@ -368,22 +376,22 @@ pub struct Why {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// A message for the client was dropped, or a rule has dropped a message of the client.
+    /// A message for the client was dropped, or a rule dropped a message from the client.
     #[default]
     Drop,
-    /// A CONNECT, PUBLISH or SUBSCRIBE of the client was refused or denied.
+    /// A CONNECT, PUBLISH or SUBSCRIBE from the client was rejected.
     Refusal,
-    /// A connection of the client has ended.
+    /// The client disconnected.
     Ending,
-    /// The client has changed something by a command.
+    /// The client ran a command that changed something.
     Change,
 }
 
-/// Equal events of a client within a second.
+/// Identical events for one client within one second.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Incident {
-    /// Time of the first event, in milliseconds since 1970.
+    /// Time of the first event, in Unix milliseconds.
     pub unix_ms: u64,
     /// Name of the node at which it happened.
     pub node: String,
@@ -400,7 +408,7 @@ pub struct Incident {
     pub topic: String,
     /// Stable name of the reason.
     pub reason: String,
-    /// The reason in words.
+    /// Description of the reason.
     pub detail: String,
     /// Number of events.
     pub count: u64,
@@ -411,11 +419,11 @@ pub struct Incident {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AuditKind {
-    /// A command, a request or a reload has changed something.
+    /// A command, HTTP request or reload changed something.
     Change,
-    /// Somebody has signed in over HTTP.
+    /// A user signed in over HTTP.
     SignIn,
-    /// A login, a use of a topic, a request or a command was refused.
+    /// A login, publish, subscription, HTTP request or command was denied.
     Refusal,
 }
 
@@ -423,22 +431,22 @@ pub enum AuditKind {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditEntry {
-    /// Time of the first event, in milliseconds since 1970.
+    /// Time of the first event, in Unix milliseconds.
     pub unix_ms: u64,
     /// Kind.
     pub kind: AuditKind,
     /// Name of the node at which it happened.
     pub node: String,
-    /// User or API key; for a refused login, the name that was tried.
+    /// User or API key. For a failed login, the name that was tried.
     pub user: Option<String>,
     /// Client identifier of the first event.
     pub client: String,
     /// Network address.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub from: IpAddr,
-    /// The first event in words.
+    /// Description of the first event.
     pub what: String,
-    /// Number of events. Repeated sign-ins and refusals share an entry for an hour.
+    /// Number of events. Repeated sign-ins and denials within an hour share one entry.
     pub count: u64,
 }
 
@@ -464,7 +472,7 @@ pub struct AuditPage {
     pub entries: Vec<AuditEntry>,
     /// Number of entries on all pages.
     pub count: usize,
-    /// Nodes that have not answered in time. Their sign-ins and refusals are missing.
+    /// Nodes that did not respond in time. Their sign-ins and refusals are missing.
     pub missing: Vec<String>,
 }
 
@@ -480,27 +488,28 @@ impl AuditEntry {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Traced {
-    /// Number of the trace, for the next request.
+    /// Trace ID to pass in the next request.
     pub trace: u64,
-    /// Lines, each with the time in milliseconds since 1970.
+    /// Lines, each with the time in Unix milliseconds.
     pub lines: Vec<(u64, String)>,
-    /// Number of lines beyond the limit.
+    /// Number of lines skipped because of the limit.
     pub left_out: u64,
-    /// Topics in use and similar to the followed topic, until a message of the topic arrives.
+    /// Active topics that resemble the traced topic. Empty once a matching message has arrived.
     pub similar: Vec<String>,
 }
 
 impl Finding {
-    pub(crate) fn new(severity: Severity, name: &str, text: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { severity, name: name.to_owned(), text: text.into(), advice: advice.into(), ..Self::default() }
+    pub(crate) fn new(severity: Severity, name: &str, text: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { severity, name: name.to_owned(), text: text.into(), hint: hint.into(), ..Self::default() }
     }
 
     /// Returns the parts of an alarm that stay while it lasts, and that are the same at each node that raises it.
     #[must_use]
     pub fn subject(&self) -> (&str, Option<&str>) {
         let about = match &*self.name {
-            "two_devices" | "flapping" | "reconnects" => self.client.as_deref(),
-            "rule_rests" | "rule_field" | "certificate" | "bridge_refused" | "clock" => Some(&*self.text),
+            "duplicate_client_id" | "flapping" | "reconnects" => self.client.as_deref(),
+            "rule_suspended" | "rule_failing" => self.rule.as_deref(),
+            "rule_field" | "certificate" | "bridge_refused" | "clock" => Some(&*self.text),
             name if name.starts_with("node") || name.starts_with("log_") => Some(&*self.text),
             _ => self.queue.as_deref().or(self.bridge.as_deref()),
         };
@@ -508,9 +517,4 @@ impl Finding {
         let is_backlog = self.queue.is_some() && self.name.starts_with("queue_");
         (if is_backlog { "queue" } else { &self.name }, about)
     }
-}
-
-/// Cuts a text of a client to a length for people.
-pub(crate) fn cut(text: &str) -> &str {
-    &text[..text.floor_char_boundary(crate::limits::SHOWN_BYTES_MAX)]
 }

@@ -65,7 +65,7 @@ pub(crate) fn line(packet: &Packet<'_>) -> String {
 fn of_publish(publish: &Publish<'_>) -> String {
     let id = publish.packet_id.map_or_else(String::new, |id| format!(" #{}", id.get()));
     let mut line = format!("PUBLISH{id} {} QoS {}", cut(publish.topic), publish.qos as u8);
-    for (is_set, flag) in [(publish.retain, ", retained"), (publish.dup, ", repeated")] {
+    for (is_set, flag) in [(publish.retain, ", retained"), (publish.dup, ", duplicate")] {
         line.push_str(if is_set { flag } else { "" });
     }
     if !publish.properties.is_empty() {

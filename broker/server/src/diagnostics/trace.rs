@@ -162,7 +162,7 @@ impl Watch {
     pub(crate) fn tell_event(&self, now_ms: u64, event: &Event<'_>) {
         let what = match event.kind {
             Kind::Drop => "dropped",
-            Kind::Refusal => "refused",
+            Kind::Refusal => "rejected",
             Kind::Ending => "disconnected",
             Kind::Change => "command",
         };

@@ -1,11 +1,14 @@
 //! Events of clients, in the log and on `$SYS/brokers/NODE/clients/CLIENTID/...` in EMQX's format.
+//!
+//! The log lines for connected, disconnected and denied clients follow mosquitto's format, because scripts and fail2ban
+//! parse them (docs/guides/from-mosquitto.md). They have their values in the message, and are not part of any span.
 
 use std::{
-    fmt,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
 
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::{ReasonCode, session::Terms};
 use serde::Serialize;
 
@@ -77,6 +80,7 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
     });
     if hub.stats.arrivals.count(&**client_id) {
         tracing::info!(
+            parent: None,
             "New client connected from {peer} as {} (p{}, c{}, k{}{}).",
             client_id.escape_debug(), // an identifier must not forge a line of the log
             terms.version.level(),
@@ -131,7 +135,7 @@ fn publish_connected(hub: &Hub, session: &SharedSession) {
 pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identity, ending: &Ending) {
     let Identity { client_id, username, peer, .. } = identity;
     if !hub.stats.arrivals.is_quiet(&**client_id) {
-        tracing::info!("Client {} disconnected: {}.", client_id.escape_debug(), ending.why);
+        tracing::info!(parent: None, "Client {} disconnected: {}.", client_id.escape_debug(), ending.why);
     }
     let reason = match &ending.tell {
         None if ending.will_action == WillAction::Clean => "normal",
@@ -187,24 +191,26 @@ pub(crate) fn departed(
 
 /// Logs a connection that has ended without a session, in mosquitto's format, for which fail2ban searches. A peer that
 /// has sent nothing, such as the probe of a load balancer, does not count as denied.
-pub(crate) fn turned_away(stats: &Stats, peer: SocketAddr, has_spoken: bool, why: &dyn fmt::Display) {
+pub(crate) fn turned_away(stats: &Stats, peer: SocketAddr, has_spoken: bool, why: &Diagnostic) {
     if !has_spoken {
-        tracing::debug!("A connection from {peer} ended before it said anything");
+        tracing::debug!(parent: None, %peer, "connection closed before any data was received");
     } else if stats.turned_away.count(&peer.ip()) {
-        tracing::info!("Client connection from {peer} denied: {why}");
+        tracing::info!(parent: None, hint = why.hint.as_deref(), "Client connection from {peer} denied: {why}");
     }
 }
 
 /// Logs, for the last minute, how many connections of each client and address have no line in the log.
 pub(crate) fn tell_repeats(stats: &Stats, now_ms: u64) {
     for (client_id, more) in stats.arrivals.end_minute(now_ms) {
-        let client_id = client_id.escape_debug();
         tracing::warn!(
-            "Client {client_id} connected {more} more times in a minute: do two devices have this identifier?"
+            client = &*client_id,
+            count = more,
+            hint = "check whether two devices use the same client ID",
+            "client is reconnecting frequently; suppressed connection log lines in the last minute"
         );
     }
     for (address, more) in stats.turned_away.end_minute(now_ms) {
-        tracing::warn!("Client connections from {address} denied: {more} more in a minute");
+        tracing::warn!(%address, count = more, "suppressed log lines about denied connections in the last minute");
     }
 }
 

@@ -57,17 +57,17 @@ pub(crate) enum NotOpened {
     Refused(ReasonCode, &'static str),
 }
 
-const NOT_STORED: NotOpened = NotOpened::Refused(ReasonCode::QUOTA_EXCEEDED, "the disk did not take the session");
+const NOT_STORED: NotOpened = NotOpened::Refused(ReasonCode::QUOTA_EXCEEDED, "failed to write session to disk");
 
-pub(crate) const ANOTHERS: NotOpened = NotOpened::Refused(
-    ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
-    "another user has a session with this client identifier",
+pub(crate) const ANOTHERS: NotOpened =
+    NotOpened::Refused(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, "client ID is in use by another user");
+
+const STOPPING: NotOpened = NotOpened::Refused(ReasonCode::SERVER_SHUTTING_DOWN, "broker is shutting down");
+
+const HELD: NotOpened = NotOpened::Refused(
+    ReasonCode::SERVER_UNAVAILABLE,
+    "timed out waiting for the previous connection to release the session",
 );
-
-const STOPPING: NotOpened = NotOpened::Refused(ReasonCode::SERVER_SHUTTING_DOWN, "the broker is stopping");
-
-const HELD: NotOpened =
-    NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, "another connection did not let go of the session in time");
 
 /// Connection that requests a session.
 pub(crate) struct SessionRequest<'e> {

@@ -2,14 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
+use primer_diagnostic::Diagnostic;
 use primer_dial::deflate::{ACCEPTANCE, Inflating};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::{Instant, sleep, timeout_at},
 };
+use tracing::Instrument;
 
 use super::{Acceptor, connect_packet::Refusal, handshake};
 use crate::{
+    access::connection_span,
     connection::{Connection, admitted::Admitted, task::ConnectionTask},
     lifecycle::events,
     limits,
@@ -24,13 +27,12 @@ use crate::{
 
 const DAY_S: u64 = 24 * 3600;
 
-/// Logs a warning if the listener's certificate expires soon.
-fn warn_of_end(listener: &Listener) {
-    let now = primer::internal::system::wall_time().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    let days = listener.tls().map(|tls| (tls.expires_at_s() - now_s) / DAY_S.cast_signed());
-    if let Some(days) = days.filter(|days| (0..limits::CERTIFICATE_DAYS_WARNED).contains(days)) {
-        tracing::warn!(listener = listener.name(), "the certificate ends in {days} days");
+/// Logs a warning for each certificate of the listener that has expired or is about to.
+fn warn_of_expiry(hub: &Hub, listener: &Listener) {
+    for expiry in listener.tls().map(Tls::expiries).unwrap_or_default() {
+        if let Some(alarm) = expiry.alarm(&format!("listener {}", listener.name()), hub.plane.clock.unix_ms()) {
+            tracing::warn!(reason = alarm.text, hint = alarm.hint, "TLS certificate needs renewal");
+        }
     }
 }
 
@@ -39,10 +41,10 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
     let mut warn_at = Instant::now();
     loop {
         // The listeners are read under the lock, so that no listener returns that a reload has just removed.
-        hub.diagnostics.certificates.lock().extend(present().iter().filter_map(|one| one.certificate_end()));
+        hub.diagnostics.certificates.lock().extend(present().iter().filter_map(|listener| listener.expiries()));
         if Instant::now() >= warn_at {
             warn_at += Duration::from_secs(DAY_S);
-            present().iter().for_each(|listener| warn_of_end(listener));
+            present().iter().for_each(|listener| warn_of_expiry(&hub, listener));
         }
         sleep(limits::CERTIFICATE_LOOK_INTERVAL).await;
         for listener in present() {
@@ -50,15 +52,20 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
             let outcome = primer::internal::system::spawn_blocking(move || tls.reload()).await;
             match outcome {
                 Ok(Ok(true)) => {
-                    tracing::info!(listener = listener.name(), "serves new certificates");
+                    tracing::info!(listener = listener.name(), "reloaded TLS certificates");
                     crate::blocking::run(true, || authorization::check_logins(&hub));
                 }
                 Ok(Ok(false)) => {}
-                Ok(Err(error)) => tracing::error!(
-                    listener = listener.name(),
-                    "the certificates have changed and cannot be used, so the ones before are served on: {error}"
-                ),
-                Err(error) => tracing::error!(%error, "the certificates were not read"),
+                Ok(Err(error)) => {
+                    let error = Diagnostic::from(error);
+                    tracing::error!(
+                        listener = listener.name(),
+                        %error,
+                        hint = error.hint.as_deref(),
+                        "failed to reload TLS certificates; keeping previous certificates"
+                    );
+                }
+                Err(error) => tracing::error!(listener = listener.name(), %error, "TLS certificate reload task failed"),
             }
         }
     }
@@ -85,13 +92,13 @@ where
             tokio::select! {
                 biased;
                 entered = timeout_at(deadline, origin.pass(stream, &heard)) => entered,
-                () = acceptor.hub.shutdown.begun() => Ok(Err("the broker is stopping".to_owned())),
+                () = acceptor.hub.shutdown.begun() => Ok(Err("broker is shutting down".into())),
             }
         });
         match entering.await {
             Ok(Ok((stream, origin))) => serve(acceptor, stream, origin, counted, deadline),
             Ok(Err(why)) => events::turned_away(&acceptor.hub.stats, peer, heard.has(), &why),
-            Err(_) => events::turned_away(&acceptor.hub.stats, peer, heard.has(), &"no CONNECT in time"),
+            Err(_) => events::turned_away(&acceptor.hub.stats, peer, heard.has(), &"handshake timed out".into()),
         }
     });
 }
@@ -119,7 +126,8 @@ pub(crate) fn count(hub: &Arc<Hub>, listener: &Arc<Listener>) -> Option<Counted>
 
 /// Starts the task that serves a byte stream from its CONNECT to its end.
 fn serve<S: Stream + 'static>(acceptor: Arc<Acceptor>, stream: S, origin: Origin, counted: Counted, deadline: Instant) {
-    let opening = Box::pin(open(acceptor, stream, origin, counted, deadline));
+    let span = connection_span(origin.peer);
+    let opening = Box::pin(open(acceptor, stream, origin, counted, deadline).instrument(span));
     tokio::spawn(ConnectionTask::Opening(opening));
 }
 
@@ -140,7 +148,7 @@ async fn open<S: Stream + 'static>(
         () = hub.shutdown.begun() => return None,
     };
     if !has_spoken {
-        events::turned_away(&hub.stats, peer, false, &"");
+        events::turned_away(&hub.stats, peer, false, &"no data received".into());
         return None;
     }
     let shaken = tokio::select! {
@@ -151,15 +159,15 @@ async fn open<S: Stream + 'static>(
     let admitted = match shaken {
         Ok(Ok(admitted)) => admitted,
         Ok(Err(Refusal::Overtaken)) => {
-            tracing::debug!("A connection from {peer} lost its session to a newer one of its client at once");
+            tracing::debug!("session taken over by a newer connection during handshake");
             return None;
         }
         Ok(Err(refusal)) => {
-            events::turned_away(&hub.stats, peer, true, &refusal);
+            events::turned_away(&hub.stats, peer, true, &refusal.into());
             return None;
         }
         Err(_) => {
-            events::turned_away(&hub.stats, peer, true, &"CONNECT was not complete in time");
+            events::turned_away(&hub.stats, peer, true, &"timed out waiting for CONNECT to complete".into());
             return None;
         }
     };

@@ -1,6 +1,6 @@
 //! Admission of an authenticated client at CONNECT: bans, the device registry, the rights of its will, and quotas.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use primer_mqtt::ReasonCode;
 
@@ -8,10 +8,37 @@ use super::connect_packet::Request;
 use crate::{
     access::{Denial, Grant, Identity, Issuer, Verification},
     bans,
+    diagnostics::model::cut,
     quotas::Permit,
     session::{hub::Hub, will::Will},
     transport::origin::Origin,
 };
+
+/// Reason why a CONNECT is rejected.
+pub(super) struct Rejection {
+    pub(super) reason: ReasonCode,
+    /// Explanation for the client, the log and the incident.
+    pub(super) why: Cow<'static, str>,
+    /// Will topic, if it is the cause; otherwise empty.
+    pub(super) topic: String,
+}
+
+impl Rejection {
+    pub(super) fn new(reason: ReasonCode, why: impl Into<Cow<'static, str>>) -> Self {
+        Self { reason, why: why.into(), topic: String::new() }
+    }
+
+    fn of_will(topic: &str) -> Self {
+        let why = format!("not authorized to publish to will topic {:?}", cut(topic));
+        Self { topic: topic.to_owned(), ..Self::new(ReasonCode::NOT_AUTHORIZED, why) }
+    }
+}
+
+impl From<Denial> for Rejection {
+    fn from((reason, why): Denial) -> Self {
+        Self::new(reason, why)
+    }
+}
 
 /// Returns the identity of an admitted client, or an error if the client may not have the session that it requests.
 pub(super) fn judge(
@@ -20,31 +47,33 @@ pub(super) fn judge(
     origin: &Origin,
     verification: Verification,
     mut grant: Option<Grant>,
-) -> Result<(Identity, Option<Permit>), Denial> {
+) -> Result<(Identity, Option<Permit>), Rejection> {
     if origin.listener.names_clients_by_user() && grant.as_ref().is_none_or(|grant| grant.issuer != Issuer::Registry) {
-        let why = "clients are named by their user names here, and there is none";
+        let why = "username required because this listener uses it as the client ID";
         request.client_id = request.username.clone().ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
     }
     let mut identity = identity(request, origin, verification);
+    identity.record_in(&tracing::Span::current());
     if hub.access.authenticator.is_realm(origin.listener.name()) {
         grant.get_or_insert_with(|| Grant::new(Issuer::Groups)).realm = Some(origin.listener.name().to_owned());
     }
     let grant = grant.map(|grant| grant.bind(&identity.client_id, identity.proven())).transpose();
-    identity.grant =
-        grant.map_err(|_| (ReasonCode::NOT_AUTHORIZED, "the names are too long for the rules"))?.map(Arc::new);
+    identity.grant = grant
+        .map_err(|_| (ReasonCode::NOT_AUTHORIZED, "client ID or username is too long for the access rules"))?
+        .map(Arc::new);
     if !origin.listener.keeps(&identity) {
-        return Err((ReasonCode::SERVER_UNAVAILABLE, "the listener has changed since the connection began"));
+        return Err(Rejection::new(ReasonCode::SERVER_UNAVAILABLE, "listener was reconfigured during the handshake"));
     }
     if bans::is_banned(&hub.plane.node, &identity) {
-        return Err((ReasonCode::BANNED, "an operator has banned the client, the user or the address"));
+        return Err(Rejection::new(ReasonCode::BANNED, "client ID, username or IP address is banned"));
     }
     hub.access.devices.service().map_or(Ok(()), |service| service.admit(&mut identity))?;
     if !Will::admit(hub, &identity, &mut request.will) {
-        return Err((ReasonCode::NOT_AUTHORIZED, "no permission to publish to the will's topic"));
+        return Err(Rejection::of_will(request.will.as_ref().map_or("", |will| will.topic())));
     }
     if hub.registry.get(&identity.client_id).is_none() && hub.tenants.is_greedy(&hub.plane.budget, &identity) {
-        let why = "the sessions of this user, or of this address, have their share of the memory";
-        return Err((ReasonCode::QUOTA_EXCEEDED, why));
+        let why = "memory quota exceeded for this user or IP address";
+        return Err(Rejection::new(ReasonCode::QUOTA_EXCEEDED, why));
     }
     let permit = hub.access.quotas.admit(&hub.settings.options(), &identity);
     Ok((identity, permit.map_err(|why| (ReasonCode::QUOTA_EXCEEDED, why))?))

@@ -64,7 +64,7 @@ impl Drop for SocketPath {
         if self.is_ours
             && let Err(error) = std::fs::remove_file(&self.path)
         {
-            tracing::debug!(%error, path = %self.path.display(), "the socket was not removed");
+            tracing::debug!(%error, path = %self.path.display(), "failed to remove Unix socket");
         }
     }
 }
@@ -146,10 +146,7 @@ fn is_left_behind(path: &Path) -> io::Result<bool> {
 fn unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
     match std::fs::symlink_metadata(path) {
         Ok(there) if !there.file_type().is_socket() => {
-            return Err(io::Error::new(
-                ErrorKind::AlreadyExists,
-                "there is a file that is no socket; name another path",
-            ));
+            return Err(io::Error::new(ErrorKind::AlreadyExists, "file exists and is not a socket"));
         }
         Ok(_) if !is_left_behind(path)? => return Err(ErrorKind::AddrInUse.into()),
         _ => {}

@@ -1,8 +1,9 @@
 //! Contents of a CONNECT, and the refusals that come before any login.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use primer_core::address::SHADOW;
+use primer_diagnostic::{Diagnostic, Hint};
 use primer_mqtt::{
     ReasonCode, Version, Violation,
     codec::{
@@ -26,27 +27,33 @@ use crate::{
     transport,
 };
 
-pub(super) const NO_IDENTIFIER: &str = "no client identifier can be made up";
+pub(super) const NO_IDENTIFIER: &str = "failed to generate a client ID";
 
 /// Reason why a connection gets no session. The client has been informed as far as its protocol allows.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("the connection was lost: {0}")]
+    #[error("connection lost: {0}")]
     Lost(#[from] std::io::Error),
-    #[error("the client closed the connection before CONNECT was complete")]
+    #[error("connection closed before CONNECT was complete")]
     Closed,
     #[error("{0}")]
     Violation(Violation),
     #[error("{0}")]
-    NotMqtt(&'static str),
-    #[error("refused: {0}: {1}")]
-    Refused(ReasonCode, &'static str),
-    #[error("others who are not let in yet take all the memory that there is for large packets")]
+    NotMqtt(Diagnostic),
+    #[error("{0}: {1}")]
+    Refused(ReasonCode, Cow<'static, str>),
+    #[error("memory limit for unauthenticated connections reached")]
     NoRoom,
-    #[error("the client has given up while this node was starting or frozen")]
+    #[error("client disconnected while this node was starting or stalled")]
     Abandoned,
-    #[error("a newer connection of the client has the session")]
+    #[error("session taken over by a newer connection")]
     Overtaken,
+}
+
+impl Hint for Refusal {
+    fn hint(&self) -> Option<String> {
+        if let Self::NotMqtt(error) = self { error.hint.clone() } else { None }
+    }
 }
 
 /// Contents of a CONNECT packet, copied from the read buffer.
@@ -80,20 +87,20 @@ pub(super) struct Answer {
 
 pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
     let rules = Rules { role: Role::Server, version: None, max_packet_size: CONNECT_BYTES_MAX };
-    if let Some(hint) = transport::looks_like(buffer) {
-        return Err(Answer { bytes: Vec::new(), refusal: Refusal::NotMqtt(hint) });
+    if let Some(error) = transport::looks_like(buffer) {
+        return Err(Answer { bytes: Vec::new(), refusal: Refusal::NotMqtt(error) });
     }
     let connect = match codec::decode(buffer, &rules) {
         Ok(Decoded::Packet { packet: Packet::Connect(connect), .. }) => connect,
         Ok(_) => {
-            let violation = Violation::protocol("MQTT-3.1.0-1", "the first packet is not CONNECT");
+            let violation = Violation::protocol("MQTT-3.1.0-1", "first packet must be CONNECT");
             return Err(Answer { bytes: Vec::new(), refusal: Refusal::Violation(violation) });
         }
         Err(violation) => {
             return Err(Answer { bytes: answer_to(&violation, buffer), refusal: Refusal::Violation(violation) });
         }
     };
-    let refused = |reason, why| {
+    let refused = |reason, why: &'static str| {
         let detail = &format!("{reason}: {why}");
         hub.diagnostics.note(&Event {
             kind: Kind::Refusal,
@@ -108,14 +115,14 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         let told = connect.properties.request_problem_information().unwrap_or(true);
         let bytes_max = connect.properties.maximum_packet_size().unwrap_or(u32::MAX);
         refuse_connect(connect.version, reason, if told { why } else { "" }, bytes_max, &mut bytes);
-        Answer { bytes, refusal: Refusal::Refused(reason, why) }
+        Answer { bytes, refusal: Refusal::Refused(reason, why.into()) }
     };
     if hub.shutdown.is_stopping() {
-        return Err(refused(ReasonCode::SERVER_SHUTTING_DOWN, "the broker is stopping"));
+        return Err(refused(ReasonCode::SERVER_SHUTTING_DOWN, "broker is shutting down"));
     }
     // Existing sessions are admitted, because their queues may be what uses up the budget.
     if hub.plane.budget.is_spent() && hub.registry.get(connect.client_id).is_none() {
-        return Err(refused(ReasonCode::SERVER_BUSY, "the broker's memory budget is spent"));
+        return Err(refused(ReasonCode::SERVER_BUSY, "broker memory limit reached"));
     }
     let reloads = hub.settings.reloads();
     let limits = hub.settings.options().protocol.clone();
@@ -156,7 +163,7 @@ fn prefetch_of(properties: Properties<'_>) -> Result<Option<u32>, &'static str> 
         Property::UserProperty("primer-prefetch", text) => Some(text.parse().ok().filter(|number| *number > 0)),
         _ => None,
     });
-    given.map(|number| number.ok_or("primer-prefetch is to be a number from 1")).transpose()
+    given.map(|number| number.ok_or("user property `primer-prefetch` must be a positive integer")).transpose()
 }
 
 /// Returns the response to a CONNECT that cannot be decoded. Before MQTT 5.0 there is none [MQTT-3.1.4-1], except for

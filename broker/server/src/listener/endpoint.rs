@@ -124,14 +124,14 @@ impl Endpoint {
             match bind::bind(place, None) {
                 Ok(Some(listening)) => {
                     let place = listening.place();
-                    tracing::info!("The address has come: listener {name} accepts clients on {place} now");
+                    tracing::info!(listener = name, address = %place, "address is now available; listener started");
                     *state = SocketState::Open(listening);
                 }
                 Ok(None) => {}
                 Err(error) if error.kind() == told => {}
                 Err(error) => {
                     told = error.kind();
-                    tracing::warn!(%error, "listener {name} cannot listen on {place}; it is tried again");
+                    tracing::warn!(listener = name, address = %place, %error, "failed to bind listener; retrying");
                 }
             }
         }
@@ -150,7 +150,7 @@ impl Endpoint {
                 Err(error) if is_of_the_peer(&error) => {}
                 Err(error) => {
                     // No file descriptors or memory left. Existing connections continue, and new ones wait.
-                    tracing::warn!(%error, listener = self.listener().name(), "cannot accept a connection");
+                    tracing::warn!(listener = self.listener().name(), %error, "failed to accept connection");
                     sleep(limits::ACCEPT_PAUSE).await;
                 }
             }
@@ -181,7 +181,7 @@ impl Accepted {
         match self {
             Self::Tcp(stream, peer) => {
                 if let Err(error) = stream.set_nodelay(true) {
-                    tracing::debug!(%error, %peer, "cannot set TCP_NODELAY");
+                    tracing::debug!(%error, %peer, "failed to set TCP_NODELAY");
                 }
                 let origin = Origin::new(&acceptor.order, peer, listener);
                 origin.arrival.note_when(|cx| stream.poll_read_ready(cx));

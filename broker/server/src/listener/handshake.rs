@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{
     Acceptor,
-    admission::{identity, is_operator, judge},
+    admission::{Rejection, identity, is_operator, judge},
     connect_packet::{Answer, NO_IDENTIFIER, Refusal, Request, assigned_id, understand},
     readiness,
 };
@@ -74,7 +74,8 @@ pub(crate) async fn shake(
         return Err(Refusal::Abandoned);
     }
     if !is_operator(&request, origin) && !new_node::has_accounts(&acceptor.hub).await {
-        return refuse(hub, stream, &request, origin, ReasonCode::SERVER_UNAVAILABLE, new_node::REFUSAL).await;
+        let rejection = Rejection::new(ReasonCode::SERVER_UNAVAILABLE, new_node::REFUSAL);
+        return refuse(hub, stream, &request, origin, rejection).await;
     }
     let asked_at = hub.access.changes();
 
@@ -84,11 +85,11 @@ pub(crate) async fn shake(
     if request.terms.authentication_method.is_none() {
         match admit(&hub.plane, &hub.access, &mut request, origin, turn).await {
             Ok(admitted) => admission = admitted,
-            Err((reason, why)) => return refuse(hub, stream, &request, origin, reason, why).await,
+            Err(denial) => return refuse(hub, stream, &request, origin, denial.into()).await,
         }
     } else if hub.access.authenticator.is_realm(origin.listener.name()) {
-        let why = "the users of this listener log in with their passwords";
-        return refuse(hub, stream, &request, origin, ReasonCode::BAD_AUTHENTICATION_METHOD, why).await;
+        let why = "this listener only supports password authentication";
+        return refuse(hub, stream, &request, origin, Rejection::new(ReasonCode::BAD_AUTHENTICATION_METHOD, why)).await;
     } else {
         match authenticate(acceptor, stream, &mut buffer, &request).await {
             Ok((username, data)) => {
@@ -99,7 +100,7 @@ pub(crate) async fn shake(
             }
             Err(Refusal::Refused(reason, why)) => {
                 end_turn(turn, Err(reason), ReasonCode::NOT_AUTHORIZED);
-                return refuse(hub, stream, &request, origin, reason, why).await;
+                return refuse(hub, stream, &request, origin, Rejection::new(reason, why)).await;
             }
             Err(other) => return Err(other), // an aborted exchange reveals nothing about the password
         }
@@ -107,7 +108,7 @@ pub(crate) async fn shake(
     let (verification, grant) = admission;
     let (identity, permit) = match judge(hub, &mut request, origin, verification, grant) {
         Ok((identity, permit)) => (Arc::new(identity), permit),
-        Err((reason, why)) => return refuse(hub, stream, &request, origin, reason, why).await,
+        Err(rejection) => return refuse(hub, stream, &request, origin, rejection).await,
     };
     let opened = open(&acceptor.hub, &identity, &request, origin, last_data.as_deref(), !buffer.is_empty()).await;
     match opened {
@@ -118,7 +119,9 @@ pub(crate) async fn shake(
             }
             Ok(admitted(request, session, identity, permit, buffer))
         }
-        Err(NotOpened::Refused(reason, why)) => refuse(hub, stream, &request, origin, reason, why).await,
+        Err(NotOpened::Refused(reason, why)) => {
+            refuse(hub, stream, &request, origin, Rejection::new(reason, why)).await
+        }
         Err(NotOpened::Overtaken(will_action)) => {
             say_last(stream, &will_action).await?;
             Err(Refusal::Overtaken)
@@ -190,19 +193,19 @@ async fn refuse(
     stream: &mut dyn Stream,
     request: &Request,
     origin: &Origin,
-    reason: ReasonCode,
-    why: &'static str,
+    Rejection { reason, why, topic }: Rejection,
 ) -> Result<Admitted, Refusal> {
     let terms = &request.terms;
     let mut shown = identity(request, origin, Verification::Claimed);
     shown.client_id = without_secret(&shown.client_id).into();
     shown.username = shown.username.as_deref().map(|name| without_secret(name).into());
-    hub.diagnostics.note(&Event::of(Kind::Refusal, &shown, CONNECT_REFUSED, &format!("{reason}: {why}")));
+    let detail = format!("{reason}: {why}");
+    hub.diagnostics.note(&Event { topic: &topic, ..Event::of(Kind::Refusal, &shown, CONNECT_REFUSED, &detail) });
     hub.access.devices.service().inspect(|service| service.handle_refusal(&request.client_id));
     hub.stats.counters.refused_connects.add(reason.name());
     let mut bytes = Vec::new();
-    let why = if terms.problem_information { why } else { "" };
-    refuse_connect(terms.version, reason, why, terms.packet_bytes_max, &mut bytes);
+    let reason_string = if terms.problem_information { &*why } else { "" };
+    refuse_connect(terms.version, reason, reason_string, terms.packet_bytes_max, &mut bytes);
     say_last(stream, &bytes).await?;
     Err(Refusal::Refused(reason, why))
 }
@@ -353,7 +356,7 @@ async fn authenticate(
     request: &Request,
 ) -> Result<(Arc<str>, Vec<u8>), Refusal> {
     let hub = &*acceptor.hub;
-    let refused = |reason| Refusal::Refused(reason, "enhanced authentication");
+    let refused = |reason| Refusal::Refused(reason, "enhanced authentication failed".into());
     let method = request.terms.authentication_method.as_deref().unwrap_or_default();
     let mut exchange = Exchange::begin(&hub.access, method).map_err(refused)?;
     let mut data = request.data.clone().unwrap_or_default();

@@ -41,8 +41,8 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(400);
 /// Number of looks in a row after which a trouble lasts: 2 seconds. A store gets over a single fault sooner.
 const LASTING_LOOKS: u32 = 5;
 
-const NO_LOGINS: &str =
-    "no device can log in: add a user with `primer user create`, or join a cluster with `primer cluster join`";
+const NO_LOGINS: &str = "no users are configured, so clients cannot log in (hint: run `primer user create NAME`, \
+    or join a cluster with `primer cluster join SECRET@HOST`)";
 
 primer::internal::commands! {
     handler "health";
@@ -50,7 +50,7 @@ primer::internal::commands! {
 }
 
 primer::internal::requests! {
-    /// Says whether a device that connects to this node now is served.
+    /// Checks whether this node is ready to serve clients.
     CheckHealth {}
 }
 
@@ -76,12 +76,12 @@ pub(crate) fn check(acceptor: &Acceptor) -> Checks {
     let hub = &*acceptor.hub;
     let lacks_address = acceptor.listeners.rows().iter().any(|listener| !listener.is_open);
     [
-        ("listeners", lacks_address.then(|| "a listener waits for its address".to_owned())),
+        ("listeners", lacks_address.then(|| "a listener is waiting for its address to become available".to_owned())),
         ("logins", admits_nobody(&hub.settings, &hub.access).then(|| NO_LOGINS.to_owned())),
-        ("timers", (!is_live(hub)).then(|| "the timers have had no turn for 30 s".to_owned())),
+        ("timers", (!is_live(hub)).then(|| "timer task has been stalled for 30 seconds".to_owned())),
         ("store", fault_of_store(&hub.plane)),
         ("cluster", out_of_service(hub).or_else(|| not_yet_in_service(hub)).map(str::to_owned)),
-        ("shutdown", hub.shutdown.is_stopping().then(|| "the broker is stopping".to_owned())),
+        ("shutdown", hub.shutdown.is_stopping().then(|| "broker is shutting down".to_owned())),
     ]
 }
 
@@ -108,7 +108,7 @@ fn admits_nobody(settings: &Settings, access: &AccessControl) -> bool {
 fn fault_of_store(plane: &Plane) -> Option<String> {
     let storage = plane.storage()?;
     match storage.admits() {
-        _ if storage.is_hung() => Some("the disk has finished no write for seconds".to_owned()),
+        _ if storage.is_hung() => Some("disk is not responding to writes".to_owned()),
         // A burst would only move on with its publisher, and overload the next node.
         Ok(()) | Err(Refused::Overloaded) => None,
         Err(why) => Some(why.to_string()),
@@ -118,11 +118,11 @@ fn fault_of_store(plane: &Plane) -> Option<String> {
 /// Returns the reason why an operator wants no devices at this node.
 fn out_of_service(hub: &Hub) -> Option<&'static str> {
     if hub.plane.node.cluster()?.has_left() {
-        Some("this node has left its cluster: use another node")
+        Some("this node has left the cluster (hint: connect to another node)")
     } else if hub.settings.options().cluster.node.is_witness {
-        Some("this node is a witness: use another node")
+        Some("this node is a witness and does not accept clients (hint: connect to another node)")
     } else {
-        hub.replication.is_draining().then_some("this node is draining: use another node")
+        hub.replication.is_draining().then_some("this node is draining (hint: connect to another node)")
     }
 }
 
@@ -131,7 +131,7 @@ fn not_yet_in_service(hub: &Hub) -> Option<&'static str> {
         return Some(new_node::REFUSAL);
     }
     let is_awake = hub.plane.node.cluster()?.is_awake(hub.plane.clock.now_ms());
-    (!is_awake).then_some("this node has just started or woken up, and waits for the others")
+    (!is_awake).then_some("this node has just started or resumed and is waiting for the other nodes")
 }
 
 /// Returns the reason why a client has to use another node.
@@ -140,7 +140,7 @@ pub(crate) fn refusal(hub: &Hub, identity: &Identity, session_expiry_s: u32) -> 
         return None;
     }
     let yields = hub.replication.yields_clients.load(Ordering::Relaxed) && fault_of_store(&hub.plane).is_some();
-    out_of_service(hub).or(yields.then_some("the disk of this node takes no messages: use another node"))
+    out_of_service(hub).or(yields.then_some("this node cannot write messages to disk (hint: connect to another node)"))
 }
 
 /// Watches the disk, tells the other nodes about the state of this one, and sends clients away. Runs until the stop.
@@ -197,8 +197,8 @@ fn needs_consumers(plane: &Plane) -> bool {
 
 fn yield_clients(hub: &Hub, yields: bool) {
     match (hub.replication.yields_clients.swap(yields, Ordering::Relaxed), yields) {
-        (false, true) => tracing::warn!("This node sends its clients to the other nodes: its disk takes no messages"),
-        (true, false) => tracing::info!("This node takes clients again"),
+        (false, true) => tracing::warn!("cannot write messages to disk; redirecting clients to other nodes"),
+        (true, false) => tracing::info!("accepting clients again"),
         _ => {}
     }
     // Each time, because a handshake may have been under way.

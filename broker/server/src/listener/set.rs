@@ -6,6 +6,7 @@
 use std::{io, net::SocketAddr, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard};
+use primer_diagnostic::Hint;
 
 use super::{
     Acceptor,
@@ -23,7 +24,7 @@ use crate::{
 #[non_exhaustive]
 pub enum ListenerError {
     /// The socket cannot be bound.
-    #[error("listener {listener}: cannot listen on {place}{}", hint(source))]
+    #[error("failed to bind listener {listener:?} to {place}")]
     Bind {
         /// Name of the listener.
         listener: String,
@@ -33,7 +34,7 @@ pub enum ListenerError {
         source: io::Error,
     },
     /// A TLS file cannot be used.
-    #[error("listener {listener}")]
+    #[error("failed to configure TLS for listener {listener:?}")]
     Tls {
         /// Name of the listener.
         listener: String,
@@ -42,16 +43,27 @@ pub enum ListenerError {
     },
 }
 
-/// Returns advice on an error of the system.
-pub(crate) fn hint(error: &io::Error) -> &'static str {
-    match error.kind() {
-        io::ErrorKind::AddrInUse => {
-            ", where another program listens (`ss -tlnp` names it): stop that, or take another port"
+impl Hint for ListenerError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Bind { source, .. } => bind_hint(source),
+            Self::Tls { source, .. } => source.hint(),
         }
-        io::ErrorKind::AddrNotAvailable => ", which is no address of this machine (`ip address` lists them)",
-        io::ErrorKind::PermissionDenied => ": ports below 1024, and folders of others, are not for everybody",
-        _ => "",
     }
+}
+
+/// Returns advice for a socket that cannot be bound.
+pub(crate) fn bind_hint(error: &io::Error) -> Option<String> {
+    let hint = match error.kind() {
+        io::ErrorKind::AddrInUse => "stop the process that is using the port (see `ss -tlnp`), or choose another port",
+        io::ErrorKind::AddrNotAvailable => "use one of this machine's addresses (see `ip address`)",
+        io::ErrorKind::PermissionDenied => {
+            "ports below 1024 require extra privileges, and a Unix socket requires write access to its directory"
+        }
+        io::ErrorKind::AlreadyExists => "choose another path",
+        _ => return None,
+    };
+    Some(hint.to_owned())
 }
 
 /// Endpoint to which clients connect.
@@ -127,8 +139,10 @@ pub(crate) fn open_first(acceptor: &Arc<Acceptor>, wanted: &[ListenerOptions]) -
     change.commit();
     for ListenerRow { name, bind, .. } in acceptor.listeners.rows().iter().filter(|row| !row.is_open) {
         tracing::warn!(
-            "Listener {name}: {bind} is no address of this machine yet (`ip address` lists them): the other listeners \
-             serve, and this one does as soon as the address is there"
+            listener = name.as_str(),
+            address = %bind,
+            hint = "run `ip address` to list this machine's addresses",
+            "address is not available yet; listener will start when it is"
         );
     }
     Ok(())
@@ -205,7 +219,7 @@ impl<'b> ListenerChange<'b> {
         *acceptor.listeners.endpoints.lock() = endpoints;
         let mut certificates = acceptor.hub.diagnostics.certificates.lock();
         certificates.retain(|name, _| before.iter().all(|listener| listener.name() != name));
-        certificates.extend(acceptor.listeners.all().iter().filter_map(|listener| listener.certificate_end()));
+        certificates.extend(acceptor.listeners.all().iter().filter_map(|listener| listener.expiries()));
         drop(certificates);
         let listeners = acceptor.listeners.all().iter().map(|listener| listener.options().clone()).collect();
         acceptor
@@ -265,7 +279,8 @@ impl Drop for ListenerChange<'_> {
         for (closed, place) in self.displaced.drain(..) {
             let listener = closed.listener();
             let socket = bind::bind(&place, None).unwrap_or_else(|error| {
-                tracing::error!(%error, "listener {} has lost {place}; it is tried again", listener.name());
+                let name = listener.name();
+                tracing::error!(listener = name, address = %place, %error, "failed to rebind listener; retrying");
                 None
             });
             let mut endpoints = self.acceptor.listeners.endpoints.lock();

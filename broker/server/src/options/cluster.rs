@@ -27,7 +27,7 @@ pub struct ClusterOptions {
     /// Topic filters whose copies for sessions count once they are on the disk.
     pub synced_topics: Vec<String>,
     /// Silence of a node after which another one publishes the wills of its clients. Default and minimum: 3 seconds.
-    pub take_over_after: Duration,
+    pub failover_timeout: Duration,
 }
 
 impl Default for ClusterOptions {
@@ -39,7 +39,7 @@ impl Default for ClusterOptions {
             node: Default::default(),
             short_by_topic: Vec::new(),
             synced_topics: Vec::new(),
-            take_over_after: Duration::from_millis(LOST_MS),
+            failover_timeout: Duration::from_millis(LOST_MS),
         }
     }
 }

@@ -61,7 +61,7 @@ impl std::fmt::Display for Bind {
         match self {
             Self::Tcp(address) | Self::IfPresent(address) => address.fmt(f),
             Self::Unix { path, .. } => path.display().fmt(f),
-            Self::GivenTcp(_) | Self::GivenUnix(_) => f.write_str("the socket that was given"),
+            Self::GivenTcp(_) | Self::GivenUnix(_) => f.write_str("inherited socket"),
         }
     }
 }

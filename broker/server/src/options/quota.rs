@@ -30,7 +30,7 @@ impl FromStr for Quota {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const SHAPE: &str = "a quota is `user NAME=N`, `group NAME=N` or `address NETWORK=N`, with N from 1";
+        const SHAPE: &str = "quota must be `user NAME=N`, `group NAME=N` or `address NETWORK=N`, where N is at least 1";
         let (who, max) = text.rsplit_once('=').ok_or(SHAPE)?;
         let (kind, name) = who.trim().split_once(' ').ok_or(SHAPE)?;
         let name = Some(name.trim()).filter(|name| *name != "*");

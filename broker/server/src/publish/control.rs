@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::{self, Caller, Commands};
+use primer::internal::frontend::{self, Caller, CommandError, Commands};
 use primer_core::{
     address::{CONTROL, rule_topic},
     commit::Refused,
@@ -41,8 +41,10 @@ use crate::{
 const FRAME_BYTES_MAX: usize = 16;
 
 /// Fields of a command that name what it changes. None of them has a secret.
+#[rustfmt::skip]
 const OBJECTS: [&str; 14] = [
-    "id", "name", "key", "names", "as", "who", "client", "node", "group", "level", "role", "rights", "access", "topic",
+    "id", "name", "key", "names", "as", "who", "client", "node", "group", "level", "role", "permissions", "access",
+    "topic",
 ];
 
 /// Returns the handler that a topic names.
@@ -66,16 +68,18 @@ pub(crate) fn take_in(
     let len = publication.payload.len();
     let max = commands.request_bytes_max();
     if len > max {
-        let why = format!("the request has {len} bytes, and may have {max}");
-        answering.send(&[frontend::refuse(&why)]);
+        let why = format!("request too large: {len} bytes (limit {max})");
+        answering.send(&[frontend::refuse(why)]);
         return Ok(());
     }
     let Ok(permit) = Arc::clone(&hub.access.control_tasks).try_acquire_owned() else {
-        let why = format!("{CONTROL_TASKS_MAX} requests are being carried out: try again when they are done");
-        answering.send(&[frontend::refuse(&why)]);
+        let why = CommandError::invalid(format!("too many concurrent requests (limit {CONTROL_TASKS_MAX})"));
+        answering.send(&[frontend::refuse(why.with_hint("retry when earlier requests have finished"))]);
         return Ok(());
     };
-    tracing::debug!(client = &*identity.client_id, peer = %identity.peer, topic = publication.topic, "commands");
+    if tracing::enabled!(tracing::Level::DEBUG) {
+        identity.span().in_scope(|| tracing::debug!(topic = publication.topic, "received control request"));
+    }
     let body = publication.payload.to_vec();
     let identity = identity.clone();
     let topic = publication.topic.to_owned();
@@ -213,10 +217,11 @@ impl Answering {
         let max = self.direct.packet_bytes_max();
         if len.saturating_add(FRAME_BYTES_MAX) > max {
             let why = format!(
-                "it was carried out, and its answer of {len} bytes is more than your maximum packet size of {max} \
-                 takes: ask for less at a time"
+                "request was executed, but the response ({len} bytes) exceeds the client's maximum packet size ({max} \
+                 bytes)"
             );
-            response = json!({"responses": [frontend::refuse(&why)]}).to_string();
+            let why = CommandError::invalid(why).with_hint("request less data at a time");
+            response = json!({"responses": [frontend::refuse(why)]}).to_string();
         }
         self.direct.send(&self.topic, &self.properties, response.as_bytes());
     }

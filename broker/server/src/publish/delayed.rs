@@ -44,7 +44,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 pub(crate) async fn run(hub: Arc<Hub>) {
     while !hub.shutdown.is_stopping() {
         if let Err(error) = serve(&hub).await {
-            tracing::debug!(%error, "delayed messages cannot be consumed");
+            tracing::debug!(%error, "failed to consume delayed messages; retrying");
         }
         sleep(AGAIN).await; // in a cluster, another node takes over meanwhile
     }
@@ -156,10 +156,10 @@ fn publish(hub: &Hub, batch: &mut Batch<'_>, delivery: &Delivery) {
         return hub.plane.drops.add(Reason::Expired, 1);
     }
     if let Some(by) = by.as_ref().filter(|by| !hub.access.may_still_publish(by, message.topic(), qos, retain)) {
-        let client = by.client_id.escape_debug();
-        let topic = message.topic().escape_debug();
-        let what = format_args!("the delayed message of {client} ('{topic}'): it may not write there any more");
-        hub.stats.denials.tell(batch.now_ms, what);
+        hub.stats.denials.log(batch.now_ms, || {
+            let (client, topic) = (&*by.client_id, message.topic());
+            tracing::info!(client, topic, "client is no longer authorized to publish; dropping delayed message");
+        });
         return hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
     }
     let user = by.as_ref().and_then(|by| by.username.as_ref());

@@ -121,7 +121,7 @@ pub(crate) fn route(
         Err(why) => {
             hub.plane.drops.add(reason_of(why), burst.len() as u64);
             if why == Refused::NotAuthorized {
-                tell_denied(&hub.stats, batch.now_ms, identity, burst.first(), &"it may not write there");
+                tell_denied(&hub.stats, batch.now_ms, identity, burst.first(), Refused::NotAuthorized);
             }
             if why == Refused::NotAuthorized && hub.settings.drops_denied(burst.first().topic) && !is_v5(session) {
                 note_refusal(&hub.diagnostics, identity, burst, why, burst.len());
@@ -160,7 +160,7 @@ pub(crate) fn route(
         note_refusal(&hub.diagnostics, identity, burst, why, collector.refused);
         // Before 5.0, the client gets no reason. A denial is logged already.
         if why != Refused::NotAuthorized && !is_v5(session) {
-            tell_denied(&hub.stats, batch.now_ms, identity, burst.first(), &why);
+            tell_denied(&hub.stats, batch.now_ms, identity, burst.first(), why);
         }
     }
     collector.why.is_some()
@@ -222,7 +222,7 @@ fn push_shown(
             // Node-RED passes on the properties of a job that it has received, and has acknowledged the job already.
             to_queue::enqueue_shown(&hub.plane, &hub.registry, batch, one.topic, one)
         } else {
-            tell_denied(&hub.stats, batch.now_ms, identity, &shown, &"it may not write there");
+            tell_denied(&hub.stats, batch.now_ms, identity, &shown, Refused::NotAuthorized);
             to_queue::refusal(&hub.plane, Refused::NotAuthorized)
         };
         answers.into_iter().for_each(|answer| collector.count_queue(index, answer));
@@ -524,8 +524,8 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
                 if let (Some(durable), Some(packet_id)) = (&mut state.durable, token.exactly_once()) {
                     durable.remove(schema::by_packet_id(schema::INBOUND, packet_id));
                 }
-                let refused =
-                    active.machine.refuse(token, code_of(&hub.settings, why), &why.to_string(), &mut active.outbox);
+                let reason = crate::diagnostics::with_inline_hint(&why.into());
+                let refused = active.machine.refuse(token, code_of(&hub.settings, why), &reason, &mut active.outbox);
                 result = result.and(refused);
             }
         }

@@ -1,9 +1,8 @@
 //! Refused publishes: their reason codes, incidents and log lines.
 
-use std::fmt::Display;
-
 use primer::drops::reason_of;
 use primer_core::commit::Refused;
+use primer_diagnostic::Hint;
 use primer_mqtt::ReasonCode;
 
 use crate::{
@@ -43,18 +42,17 @@ pub(super) fn note_refusal(
     diagnostics.note(&Event { topic, count, ..Event::of(Kind::Refusal, identity, reason_of(why).name(), &why) });
 }
 
-/// Logs a refused publish in mosquitto's format, for tools that search for it.
+/// Logs a rejected publish.
 pub(super) fn tell_denied(
     stats: &Stats,
     now_ms: u64,
     identity: &Identity,
     publication: &Publication<'_>,
-    why: &dyn Display,
+    why: Refused,
 ) {
     let Publication { topic, qos, retain, .. } = publication;
-    let client = identity.client_id.escape_debug();
-    let topic = topic.escape_debug();
-    let qos = *qos as u8;
-    let retain = u8::from(*retain);
-    stats.denials.tell(now_ms, format_args!("PUBLISH from {client} (q{qos}, r{retain}, '{topic}'): {why}"));
+    stats.denials.log(now_ms, || {
+        let _span = identity.span().entered();
+        tracing::info!(topic, qos = *qos as u8, retain, error = %why, hint = why.hint(), "publish rejected");
+    });
 }

@@ -45,7 +45,7 @@ pub(super) fn take_answers(
             continue;
         };
         hub.plane.drops.add(reason_of(why), 1);
-        tell_denied(&hub.stats, hub.plane.clock.now_ms(), from.identity, burst.first(), &why);
+        tell_denied(&hub.stats, hub.plane.clock.now_ms(), from.identity, burst.first(), why);
         // Before 5.0 a refusal ends the connection, and the client would repeat the answer on each new one.
         if is_v5(from.session) {
             collector.count(index, Delivered::Queued(Err(why)));

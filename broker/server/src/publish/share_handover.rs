@@ -86,7 +86,10 @@ pub(crate) fn hand_on_from_memory(hub: &Hub, batch: &mut Batch<'_>, left: Vec<Qu
 
 /// Hands on messages again after their commit has failed, to the current members.
 pub(crate) fn hand_on_again(hub: &Hub, batch: &mut Batch<'_>, handed_on: Vec<HandedOn>) {
-    tracing::warn!(messages = handed_on.len(), "messages of an ended session are handed on again");
+    tracing::warn!(
+        count = handed_on.len(),
+        "failed to reassign shared subscription messages from ended session; retrying"
+    );
     hand_on_all(hub, batch, handed_on);
 }
 
@@ -110,7 +113,10 @@ pub(crate) fn go_on(mut handover: Handover, hub: &Hub, is_durable: bool) {
         hub.plane.drops.add(Reason::SessionEnded, std::mem::take(&mut handover.undeliverable));
         handover.taken.clear();
     } else if !handover.taken.is_empty() {
-        tracing::warn!(messages = handover.taken.len(), "messages of an ended session are handed on again");
+        tracing::warn!(
+            count = handover.taken.len(),
+            "failed to reassign shared subscription messages from ended session; retrying"
+        );
         handover.taken.drain(..).for_each(|stub| handover.rest.insert(stub));
         handover.undeliverable = 0;
     }

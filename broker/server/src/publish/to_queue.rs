@@ -57,7 +57,7 @@ pub(crate) fn enqueue(
     let queues = match plane.node.backend().queues_of(topic) {
         Ok(queues) => queues,
         Err(error) => {
-            tracing::debug!(topic, %error, "a publish names a queue that cannot be");
+            tracing::debug!(topic, %error, "publish rejected: invalid queue name");
             let why = Refused::InvalidTopic;
             plane.drops.add(reason_of(why), burst.len() as u64);
             (0..burst.len()).for_each(|index| answer(index, Delivered::Queued(Err(why))));

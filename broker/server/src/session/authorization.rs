@@ -28,12 +28,11 @@ pub(crate) fn is_anothers(hub: &Hub, state: &SessionState, newcomer: &Identity) 
     };
     let is_anothers = !hub.access.may_take_over(owner, newcomer);
     if is_anothers {
-        let name = |identity: &Identity| identity.username.as_deref().unwrap_or_default().escape_debug().to_string();
-        let client = newcomer.client_id.escape_debug();
-        let user = name(newcomer);
-        let owner = name(owner);
-        let what = format_args!("CONNECT of {client} as user '{user}': its session is that of user '{owner}'");
-        hub.stats.denials.tell(hub.plane.clock.now_ms(), what);
+        hub.stats.denials.log(hub.plane.clock.now_ms(), || {
+            let _span = newcomer.span().entered();
+            let owner = owner.username.as_deref().unwrap_or_default();
+            tracing::info!(owner, "session belongs to another user; rejecting connection");
+        });
     }
     is_anothers
 }
@@ -69,8 +68,10 @@ pub(crate) fn check_logins(hub: &Hub) {
 /// Disconnects a client whose login is revoked, and drops a will that it may not publish any more.
 fn check_login(hub: &Hub, state: &mut SessionState) {
     check_will(hub, state);
-    if let Some(reason) = state.attachment.identity().and_then(|identity| hub.access.revocation(identity)) {
-        tracing::info!(client = &*state.client_id, "is not let in any more, and is disconnected");
+    if let Some(identity) = state.attachment.identity()
+        && let Some(reason) = hub.access.revocation(identity)
+    {
+        identity.span().in_scope(|| tracing::info!("client is no longer authorized to connect; disconnecting"));
         state.attachment.request_close(reason);
         state.attachment.wake();
     }

@@ -95,7 +95,7 @@ impl Replication {
             in_step_view: AtomicU64::new(0),
             packet_ids: RwLock::new(1..=u16::MAX),
             cluster: OnceLock::new(),
-            take_over_ms: (options.take_over_after.as_millis() as u64).max(LOST_MS),
+            take_over_ms: (options.failover_timeout.as_millis() as u64).max(LOST_MS),
             yielded_ms: Mutex::default(),
             event_order: Mutex::default(),
             retained_notes: RetainedNotes::default(),

@@ -792,8 +792,9 @@ impl SessionState {
     pub(crate) fn let_go(&mut self, hub: &Hub) -> usize {
         if self.attachment.is_blocked() && self.attachment.close_reason().is_none() {
             tracing::warn!(
+                parent: None,
                 client = &*self.client_id,
-                "does not read, and its user or address has its share of the memory"
+                "client is not reading and its user or address is over its memory quota; disconnecting"
             );
             self.attachment.force_close(ReasonCode::QUOTA_EXCEEDED);
             hub.stats.counters.totals.slow_closed.add(1);

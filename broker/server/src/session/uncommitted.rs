@@ -138,7 +138,7 @@ impl Replaced {
         }
         match plane.retained.put_back(&plane.budget, &topic, position, before) {
             Ok(()) => {
-                tracing::warn!(%topic, "what was retained is again: the message after it was refused");
+                tracing::warn!(topic = &*topic, "publish rejected; restored previous retained message");
                 Some(topic)
             }
             Err(before) => {

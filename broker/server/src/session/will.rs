@@ -134,8 +134,8 @@ impl Will {
             Ok(Some(identity)) => will.set_user(&identity),
             Ok(None) => {}
             Err(DamagedIdentity) => {
-                let topic = will.message.topic().escape_debug();
-                tracing::warn!("The will for '{topic}' is dropped: the stored identity of its client is damaged.");
+                let topic = will.message.topic();
+                tracing::warn!(topic, "stored client identity is corrupt; dropping will message");
                 return None;
             }
         }
@@ -174,6 +174,10 @@ impl Will {
             && access.may_still_publish(identity, self.message.topic(), self.qos, self.retain)
     }
 
+    pub(crate) fn topic(&self) -> &str {
+        self.message.topic()
+    }
+
     /// Checks the will of a client that is connecting. Returns false if the client has to be refused. If denied
     /// publishes are dropped, only the will is dropped, and the client is accepted without it.
     pub(crate) fn admit(hub: &Hub, identity: &Identity, will: &mut Option<Box<Self>>) -> bool {
@@ -181,12 +185,14 @@ impl Will {
         let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(&hub.access, identity)) else { return true };
         let topic = denied.message.topic();
         let is_dropped = targets::is_plain(topic) && hub.settings.drops_denied(topic);
-        let client = identity.client_id.escape_debug();
-        let topic = topic.escape_debug();
-        let qos = denied.qos as u8;
-        let retain = u8::from(denied.retain);
-        let what = format_args!("the will of {client} (q{qos}, r{retain}, '{topic}'): it may not write there");
-        hub.stats.denials.tell(hub.plane.clock.now_ms(), what);
+        hub.stats.denials.log(hub.plane.clock.now_ms(), || {
+            let (qos, retain) = (denied.qos as u8, denied.retain);
+            if is_dropped {
+                tracing::info!(topic, qos, retain, "not authorized to publish to will topic; ignoring will message");
+            } else {
+                tracing::info!(topic, qos, retain, "not authorized to publish to will topic; rejecting connection");
+            }
+        });
         if is_dropped {
             *will = None;
         }
@@ -195,10 +201,14 @@ impl Will {
 
     /// Counts the will as dropped. Its client may not publish to the topic any more, and is not there to be notified.
     pub(crate) fn give_up(&self, plane: &Plane, stats: &Stats, client_id: &str) {
-        let client = client_id.escape_debug();
-        let topic = self.message.topic().escape_debug();
-        let what = format_args!("the will of {client} ('{topic}'): it may not write there any more");
-        stats.denials.tell(plane.clock.now_ms(), what);
+        stats.denials.log(plane.clock.now_ms(), || {
+            tracing::info!(
+                parent: None,
+                client = client_id,
+                topic = self.message.topic(),
+                "client is no longer authorized to publish; dropping will message"
+            );
+        });
         plane.drops.add(reason_of(Refused::NotAuthorized), 1);
     }
 

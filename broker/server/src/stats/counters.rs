@@ -18,41 +18,41 @@ use serde::Serialize;
 #[derive(Debug, Clone, Default, Serialize, DocumentedFields)]
 #[non_exhaustive]
 pub struct Totals {
-    /// Packets from clients.
+    /// Packets received from clients.
     pub packets_received: Count,
-    /// Packets to clients.
+    /// Packets sent to clients.
     pub packets_sent: Count,
-    /// Bytes from clients.
+    /// Bytes received from clients.
     pub received_bytes: Count,
-    /// Bytes to clients.
+    /// Bytes sent to clients.
     pub sent_bytes: Count,
-    /// Bytes of payloads from clients.
+    /// Payload bytes received from clients.
     pub payload_received_bytes: Count,
-    /// Bytes of payloads to clients.
+    /// Payload bytes sent to clients.
     pub payload_sent_bytes: Count,
-    /// Accepted sockets.
+    /// Network connections accepted.
     pub accepted: Count,
-    /// Sockets that were closed unread at the limit of connections.
+    /// Connections closed immediately because the connection limit was reached.
     pub shed: Count,
-    /// CONNECT packets that were answered with success.
+    /// Successful MQTT connections.
     pub logins: Count,
-    /// Successful CONNECT packets without a proven user.
+    /// Successful MQTT connections without an authenticated user.
     pub anonymous_logins: Count,
-    /// Connections that ended because their client identifier connected again.
+    /// Connections closed because another connection used the same client ID.
     pub taken_over: Count,
-    /// Connections that ended because the client broke the protocol.
+    /// Connections closed because of a protocol violation.
     pub violations: Count,
-    /// Connections that were closed because the client did not read.
+    /// Connections closed because the client stopped reading.
     pub slow_closed: Count,
-    /// Sessions that ended by their expiry.
+    /// Sessions that expired.
     pub sessions_expired: Count,
-    /// SUBSCRIBE packets.
+    /// SUBSCRIBE packets received.
     pub subscribes: Count,
-    /// Filters that were refused for any reason.
+    /// Subscriptions rejected for any reason.
     pub subscribes_refused: Count,
-    /// Filters that were refused for lack of the right to read.
+    /// Subscriptions rejected because the client was not authorized.
     pub subscribes_denied: Count,
-    /// UNSUBSCRIBE packets.
+    /// UNSUBSCRIBE packets received.
     pub unsubscribes: Count,
 }
 

@@ -1,8 +1,6 @@
 //! Log of refused client actions. The number of lines per second is limited, so that a device that retries forever does
 //! not fill the log.
 
-use std::fmt;
-
 use parking_lot::Mutex;
 
 use crate::limits::DENIALS_A_SECOND_MAX;
@@ -20,15 +18,15 @@ struct Second {
 }
 
 impl Denials {
-    /// Logs a refusal, unless the current second has enough lines. The next line in a later second reports the number
-    /// of suppressed lines.
-    pub(crate) fn tell(&self, now_ms: u64, what: fmt::Arguments<'_>) {
+    /// Calls `write_line`, unless the current second has enough lines. The next line in a later second reports the
+    /// number of suppressed lines. Create spans inside `write_line`, so that a suppressed line costs nothing.
+    pub(crate) fn log(&self, now_ms: u64, write_line: impl FnOnce()) {
         let (is_told, untold) = self.0.lock().take(now_ms / 1000);
         if untold > 0 {
-            tracing::info!("Denied {untold} more");
+            tracing::info!(parent: None, count = untold, "suppressed log lines about denied requests");
         }
         if is_told {
-            tracing::info!("Denied {what}");
+            write_line();
         }
     }
 }

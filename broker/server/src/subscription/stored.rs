@@ -45,11 +45,15 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
             }
         }
         (Some(FilterAddress::Invalid(advice)), _) => {
-            let client = session.client_id.escape_debug();
-            let filter = whole.escape_debug();
-            hub.stats
-                .denials
-                .tell(hub.plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {advice}"));
+            hub.stats.denials.log(hub.plane.clock.now_ms(), || {
+                tracing::info!(
+                    parent: None,
+                    client = &*session.client_id,
+                    filter = whole,
+                    error = advice,
+                    "cannot deliver messages to subscription"
+                );
+            });
         }
         _ => {}
     }

@@ -10,6 +10,7 @@ use primer_core::{
     topic,
     trie::TrieError,
 };
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::{
     ReasonCode, Version,
     codec::{
@@ -107,11 +108,11 @@ impl Wanted<'_> {
     /// Refuses the filter, unless it is refused already, and logs the reason.
     fn refuse(&mut self, hub: &Hub, client_id: &str, Unserved(code, why): Unserved) {
         if self.refused.is_none() {
-            let client = client_id.escape_debug();
-            let filter = self.whole.escape_debug();
-            hub.stats
-                .denials
-                .tell(hub.plane.clock.now_ms(), format_args!("SUBSCRIBE from {client} ('{filter}'): {why}"));
+            hub.stats.denials.log(hub.plane.clock.now_ms(), || {
+                let (error, hint) = (why.message.as_str(), why.hint.as_deref());
+                tracing::info!(client = client_id, filter = self.whole, error, hint, "subscription rejected");
+            });
+            let why = crate::diagnostics::with_inline_hint(&why);
             self.refused = Some(code);
             let event = Event {
                 kind: Kind::Refusal,
@@ -381,20 +382,16 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
         browse: None,
     };
     if let Some(FilterAddress::Invalid(advice)) = address {
-        wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice.to_owned()));
+        wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice.into()));
     } else if group.is_some_and(|name| name.len() > SHARE_NAME_BYTES_MAX) {
-        let advice = format!("the name of a share group has at most {SHARE_NAME_BYTES_MAX} bytes");
+        let advice = Diagnostic::new(format!("share name must be at most {SHARE_NAME_BYTES_MAX} bytes"));
         wanted.refuse(hub, &identity.client_id, Unserved(ReasonCode::TOPIC_FILTER_INVALID, advice));
     } else if reading == Reading::None {
-        wanted.refuse(
-            hub,
-            &identity.client_id,
-            Unserved(hub.settings.denial(), "it may read nothing of it".to_owned()),
-        );
+        wanted.refuse(hub, &identity.client_id, Unserved(hub.settings.denial(), "not authorized".into()));
         wanted.why = None; // the code alone says as much as the operator wants to reveal
         hub.diagnostics.note(&Event {
             topic: whole,
-            ..Event::of(Kind::Refusal, identity, MAY_NOT_SUBSCRIBE, &"may not subscribe")
+            ..Event::of(Kind::Refusal, identity, MAY_NOT_SUBSCRIBE, &"not authorized to subscribe")
         });
         hub.stats.counters.totals.subscribes_denied.add(1);
     } else if let Some(advice) = address.filter(|_| !is_routed).and_then(|address| filtered_queue(&hub.plane, address))
@@ -406,7 +403,7 @@ fn judge<'a>(hub: &Hub, identity: &Identity, whole: &'a str, options: SubscribeO
 
 /// Returns advice for an address such as `$queue/jobs/plant/#`. Its author wants a part of the queue `jobs`, and would
 /// wait for ever at the queue `jobs/plant`.
-fn filtered_queue(plane: &Plane, address: FilterAddress<'_>) -> Option<String> {
+fn filtered_queue(plane: &Plane, address: FilterAddress<'_>) -> Option<Diagnostic> {
     let (FilterAddress::Queue { name, form, .. } | FilterAddress::Browse { name, form, .. }) = address else {
         return None;
     };
@@ -420,7 +417,8 @@ fn filtered_queue(plane: &Plane, address: FilterAddress<'_>) -> Option<String> {
     let is_its_topic = meant.definition().bind.iter().any(|filter| topic::matches(filter, rest));
     let meant = meant.name();
     (form.suffix.is_some() || is_its_topic).then(|| {
-        format!("a queue takes no topic filter: use {meant}/# for all of it, or first create the queue {name}")
+        Diagnostic::new("queue subscriptions do not support topic filters")
+            .with_hint(format!("use {meant}/# to consume the whole queue, or create queue {name:?} first"))
     })
 }
 
@@ -458,7 +456,7 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut
         if one.is_browse() {
             one.browse = state.memory.account().browse();
             if one.browse.is_none() {
-                let why = "this user browses too many queues at once".to_owned();
+                let why = "too many concurrent queue browse requests for this user".into();
                 one.refuse(hub, &session.client_id, Unserved(ReasonCode::QUOTA_EXCEEDED, why));
             }
             continue; // browsing leaves no subscription

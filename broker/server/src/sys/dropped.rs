@@ -45,21 +45,24 @@ impl Dropped {
         let news: Vec<_> =
             news.filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count} {name}")).collect();
         if !news.is_empty() {
-            let news = news.join(", ");
-            let most = hardest_hit(stats);
-            tracing::warn!("Messages were dropped: {news}{most}. $SYS/broker/drops/# counts them");
+            tracing::warn!(
+                reasons = news.join(", "),
+                most_affected_client = hardest_hit(stats).as_deref(),
+                hint = "subscribe to $SYS/broker/drops/# for totals",
+                "messages were dropped"
+            );
             self.last = Some(now);
         }
         self.told = counts;
     }
 }
 
-/// Returns a phrase with the session that has lost the most messages, if any.
-fn hardest_hit(stats: &Stats) -> String {
+/// Returns the client ID of the session that has lost the most messages, if any.
+fn hardest_hit(stats: &Stats) -> Option<String> {
     let mut sums = BTreeMap::new();
     for (client_id, _, messages) in stats.session_drops.all().into_iter().filter(|one| !UNTOLD.contains(&one.1)) {
         *sums.entry(client_id).or_insert(0) += messages;
     }
     let most = sums.into_iter().max_by_key(|(_, messages)| *messages);
-    most.map_or_else(String::new, |(client_id, _)| format!(", most of session {client_id:?}"))
+    most.map(|(client_id, _)| client_id.to_string())
 }

@@ -5,10 +5,11 @@ use primer::{
     internal::storage::{Cause, StoreStats, Wear},
 };
 use primer_core::commit::Refused;
+use primer_diagnostic::Diagnostic;
 
 use super::snapshot::Snapshot;
 use crate::{
-    diagnostics::Diagnostics,
+    diagnostics::{Diagnostics, with_inline_hint},
     session::hub::{Hub, Plane},
     settings::Settings,
 };
@@ -56,33 +57,44 @@ pub(crate) fn values(settings: &Settings, diagnostics: &Diagnostics, snapshot: &
     values.chain(Cause::ALL.into_iter().zip(stats.written_by_cause).map(of_cause)).collect()
 }
 
-/// Returns a description of the store's problems; `None` if there are none.
+/// Returns the store's problems and their hints as one string; `None` if there are no problems.
 pub(crate) fn alarm(hub: &Hub) -> Option<String> {
+    problems(hub).as_ref().map(with_inline_hint)
+}
+
+/// Returns a description of the store's problems; `None` if there are none.
+pub(crate) fn problems(hub: &Hub) -> Option<Diagnostic> {
     let storage = hub.plane.storage()?;
     let mut alarms = Vec::new();
+    let mut hints = Vec::new();
     if let Err(refusal) = storage.admits() {
-        alarms.push(format!("messages are refused: {refusal}{}", stats_of(&hub.settings, refusal)));
+        alarms.push(format!("rejecting messages: {refusal}{}", stats_of(&hub.settings, refusal)));
+        if refusal == Refused::DiskLimit {
+            hints.push("increase `storage.disk_limit`, or consume the stored messages");
+        }
     }
     let report = hub.diagnostics.report();
     for file in report.iter().flat_map(|report| &report.set_aside) {
-        alarms.push(format!("{} did not open and is set aside ({} records were saved)", file.file, file.rows));
+        alarms.push(format!("failed to open {}; moved it aside and recovered {} records", file.file, file.rows));
     }
     let left_aside = report.map_or(0, |report| report.left_aside);
     if left_aside > 0 {
         let directory =
             hub.settings.options().data.as_ref().map(|data| data.directory.display().to_string()).unwrap_or_default();
         alarms.push(format!(
-            "{left_aside} files of an earlier start are set aside in {directory}: what is missing may have been \
-             acknowledged; move or remove them when that is dealt with"
+            "{left_aside} files in {directory} were moved aside during an earlier startup, so acknowledged messages \
+             may be missing"
         ));
+        hints.push("move or delete the set-aside files once you have examined them");
     }
     for file in report.iter().flat_map(|report| &report.missing) {
-        alarms.push(format!("{file} is missing; what was in it is lost"));
+        alarms.push(format!("{file} is missing and its records are lost"));
     }
     let stats = storage.store().stats();
     let is_damaged = stats.damaged_files + stats.damaged + report.map_or(0, |report| report.damaged) > 0;
     if is_damaged {
-        alarms.push("the disk has damaged files of the store, whose intact records are saved: replace it".to_owned());
+        alarms.push("found corrupt store files and recovered their intact records".to_owned());
+        hints.push("replace the disk");
     }
     if is_damaged || report.is_some_and(|report| report.files_damaged() > 0) {
         alarms.extend(losses(&hub.plane));
@@ -90,14 +102,16 @@ pub(crate) fn alarm(hub: &Hub) -> Option<String> {
     // No growing figure in the further texts: the log gets a line for each alarm that differs from the last alarm.
     let budget = primer_core::quantity::size_text(daily_budget(&hub.settings));
     if is_over_budget(&hub.settings, &stats) {
-        alarms.push(format!("more was written today than the daily write budget of {budget}"));
+        alarms.push(format!("daily write budget of {budget} exceeded"));
     } else if stats.wear == Wear::Excessive {
-        alarms.push(format!(
-            "the store writes faster than the daily write budget of {budget} allows: the dashboard's page Store \
-             shows the causes; on a disk that lasts longer than a flash card, raise storage.daily_write_budget"
-        ));
+        alarms.push(format!("current write rate would exceed the daily write budget of {budget}"));
+        hints.push(
+            "see the dashboard's Storage page for the causes, or increase `storage.daily_write_budget` if the disk is \
+             more durable than an SD card",
+        );
     }
-    (!alarms.is_empty()).then(|| alarms.join("; "))
+    let hint = (!hints.is_empty()).then(|| hints.join("; "));
+    (!alarms.is_empty()).then(|| Diagnostic { message: alarms.join("; "), hint })
 }
 
 /// Returns the queues that damage has cost messages, those with the most first.
@@ -108,25 +122,23 @@ fn losses(plane: &Plane) -> Option<String> {
     let mut parts: Vec<String> = queues
         .iter()
         .take(LOSSES_NAMED_MAX)
-        .map(|queue| format!("{} of the queue {}", queue.counts.lost, queue.name))
+        .map(|queue| format!("{} from queue {:?}", queue.counts.lost, queue.name))
         .collect();
     let named: u64 = queues.iter().take(LOSSES_NAMED_MAX).map(|queue| queue.counts.lost).sum();
     let others = plane.drops.get(Reason::Damaged).saturating_sub(named);
-    parts.extend((others > 0).then(|| format!("{others} of sessions, retained messages and others")));
-    let what = if plane.node.cluster().is_some() { "lost at this node, unless others have copies" } else { "lost" };
+    parts.extend((others > 0).then(|| format!("{others} from sessions, retained messages and other data")));
+    let what = if plane.node.cluster().is_some() { "lost on this node (other nodes may have copies)" } else { "lost" };
     (!parts.is_empty()).then(|| format!("messages {what}: {}", parts.join(", ")))
 }
 
-/// Returns the place of the store, and a remedy.
+/// Returns the location of the store, and its limit if that is the cause.
 fn stats_of(settings: &Settings, refusal: Refused) -> String {
     let Some(data) = &settings.options().data else { return String::new() };
     let directory = data.directory.display();
     match refusal {
         Refused::DiskLimit => {
             let mib = data.store.budget_bytes >> 20;
-            format!(
-                " ({mib} MiB of {directory}: give it more with storage.disk_limit, or let what is there be fetched)"
-            )
+            format!(" ({mib} MiB in {directory})")
         }
         Refused::DiskFull | Refused::DiskFailed => format!(" ({directory})"),
         _ => String::new(),

@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use primer_diagnostic::Hint;
 use rustls::{
     RootCertStore,
     crypto::CryptoProvider,
@@ -27,6 +28,7 @@ use x509_parser::{
 
 use super::server_names::ServerNames;
 use crate::{
+    diagnostics::expiry::Expiry,
     limits::{CHAIN_MAX, PEM_BYTES_MAX},
     options::TlsOptions,
 };
@@ -36,7 +38,7 @@ use crate::{
 #[non_exhaustive]
 pub enum TlsError {
     /// A file does not exist, or the process may not read it.
-    #[error("cannot read {path}: {error}; {hint}")]
+    #[error("failed to read {path}: {error}")]
     Unreadable {
         /// Path of the file.
         path: PathBuf,
@@ -46,7 +48,7 @@ pub enum TlsError {
         hint: &'static str,
     },
     /// A file lacks the expected contents.
-    #[error("{path} has no {wanted}: {hint}")]
+    #[error("no {wanted} found in {path}")]
     Missing {
         /// Path of the file.
         path: PathBuf,
@@ -56,16 +58,13 @@ pub enum TlsError {
         hint: String,
     },
     /// A private key is encrypted.
-    #[error(
-        "the key in {path} is encrypted, and nobody is there to ask for its passphrase: decrypt it with \
-             `openssl pkey -in {path} -out NEW.pem`, and let only the broker's user read that"
-    )]
+    #[error("encrypted private key in {path} is not supported")]
     EncryptedKey {
         /// Path of the file.
         path: PathBuf,
     },
     /// A part of a file cannot be used.
-    #[error("{path}: {what} cannot be used: {why}")]
+    #[error("invalid {what} in {path}: {why}")]
     Damaged {
         /// Path of the file.
         path: PathBuf,
@@ -75,10 +74,7 @@ pub enum TlsError {
         why: String,
     },
     /// A private key belongs to another certificate.
-    #[error(
-        "the key in {key} does not belong to the first certificate in {certificate}: they are of two pairs, or the \
-             listener's own certificate does not come first in its file"
-    )]
+    #[error("private key in {key} does not match the first certificate in {certificate}")]
     Mismatch {
         /// Path of the certificate.
         certificate: PathBuf,
@@ -90,6 +86,23 @@ pub enum TlsError {
     Options(&'static str),
 }
 
+impl Hint for TlsError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Unreadable { hint, .. } => Some((*hint).to_owned()),
+            Self::Missing { hint, .. } => Some(hint.clone()),
+            Self::EncryptedKey { path } => Some(format!(
+                "decrypt it with `openssl pkey -in {} -out NEW.pem`, and make the new file readable only by the broker",
+                path.display()
+            )),
+            Self::Mismatch { .. } => Some(
+                "check that the key belongs to this certificate, and that the server certificate comes first".into(),
+            ),
+            Self::Damaged { .. } | Self::Options(_) => None,
+        }
+    }
+}
+
 /// Contents of the files, ready for use.
 #[derive(Debug)]
 pub(super) struct Material {
@@ -99,6 +112,8 @@ pub(super) struct Material {
     pub(super) revoked: Vec<CertificateRevocationListDer<'static>>,
     /// Expiry of the listener's own certificate, in seconds since 1970.
     pub(super) expires_at_s: i64,
+    /// Expiries of all certificate files.
+    pub(super) expiries: Vec<Expiry>,
     /// Hash of the contents of all files.
     pub(super) digest: u64,
 }
@@ -107,29 +122,31 @@ impl Material {
     /// Reads all files in the options.
     pub(super) fn read(options: &TlsOptions, provider: &CryptoProvider) -> Result<Self, TlsError> {
         if options.client_authorities.is_none() && (options.requires_certificate || options.revoked.is_some()) {
-            return Err(TlsError::Options(
-                "client certificates are required, or some are revoked, and no authority of theirs is named: \
-                 set client_authorities",
-            ));
+            return Err(TlsError::Options("`require_certificate` and `crlfile` need a client CA (`cafile`)"));
         }
         let mut reader = PemReader { hasher: DefaultHasher::new() };
         let mut own = reader.pair(&options.certificates, &options.key, provider)?;
         let authorities = options.client_authorities.as_deref().map(|path| reader.authorities(path)).transpose()?;
         complete_chain(&mut own.key.cert, authorities.as_deref().unwrap_or_default());
         let expires_at_s = own.expires_at_s;
+        let mut expiries = Vec::from_iter(Expiry::of_chain(&options.certificates, &own.key.cert));
+        if let Some((path, bundle)) = options.client_authorities.as_ref().zip(authorities.as_ref()) {
+            expiries.extend(Expiry::of_ca_bundle(path, bundle));
+        }
         let mut names = ServerNames::new(Arc::new(own.key));
         for (certificates, key) in &options.others {
             let other = reader.pair(certificates, key, provider)?;
             if other.names.is_empty() {
-                tracing::warn!("{} names no host: no client will be given it", certificates.display());
+                tracing::warn!(path = %certificates.display(), "certificate has no hostnames and will never be served");
             }
+            expiries.extend(Expiry::of_chain(certificates, &other.key.cert));
             let key = Arc::new(other.key);
             for name in &other.names {
                 names.add(name, &key);
             }
         }
         let revoked = options.revoked.as_deref().map(|path| reader.revoked(path)).transpose()?.unwrap_or_default();
-        Ok(Self { names, authorities, revoked, expires_at_s, digest: reader.hasher.finish() })
+        Ok(Self { names, authorities, revoked, expires_at_s, expiries, digest: reader.hasher.finish() })
     }
 }
 
@@ -180,17 +197,17 @@ impl PemReader {
         let key = provider.key_provider.load_private_key(key).map_err(|error| {
             damaged(
                 key_path,
-                "the key",
-                format!("{error} (RSA of 2048 to 8192 bits, ECDSA P-256 or P-384, Ed25519 do)"),
+                "private key",
+                format!("{error} (supported types: RSA with 2048 to 8192 bits, ECDSA P-256 or P-384, Ed25519)"),
             )
         })?;
         if chain.len() > CHAIN_MAX {
-            let why = format!("there are {} of them, and a client takes {CHAIN_MAX} at most", chain.len());
-            return Err(damaged(path, "the certificates", why));
+            let why = format!("must contain at most {CHAIN_MAX} certificates, got {}", chain.len());
+            return Err(damaged(path, "certificate chain", why));
         }
         let first = chain.first().cloned().unwrap_or_else(|| CertificateDer::from(Vec::new()));
         let (_, own) = X509Certificate::from_der(&first)
-            .map_err(|error| damaged(path, "the first certificate", error.to_string()))?;
+            .map_err(|error| damaged(path, "server certificate", error.to_string()))?;
         // Compared here, because rustls does not parse certificates of version 1, which clients still accept.
         if key.public_key().is_some_and(|public| public.as_ref() != own.public_key().raw) {
             return Err(TlsError::Mismatch { certificate: path.to_owned(), key: key_path.to_owned() });
@@ -209,7 +226,7 @@ impl PemReader {
             }
             RootCertStore::empty().add(certificate.clone()).map_err(|error| TlsError::Damaged {
                 path: path.to_owned(),
-                what: format!("certificate {}", index + 1),
+                what: format!("certificate #{}", index + 1),
                 why: error.to_string(),
             })?;
         }
@@ -222,17 +239,21 @@ impl PemReader {
         let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
         let lists = lists.map_err(|error| damaged_pem(path, &error))?;
         if lists.is_empty() {
-            let hint = "it needs at least one block that begins with `-----BEGIN X509 CRL-----`".to_owned();
+            let hint = "the file must contain a `-----BEGIN X509 CRL-----` block".to_owned();
             return Err(TlsError::Missing { path: path.to_owned(), wanted: "revocation list", hint });
         }
         for (index, list) in lists.iter().enumerate() {
             let (_, list) = CertificateRevocationList::from_der(list).map_err(|error| TlsError::Damaged {
                 path: path.to_owned(),
-                what: format!("revocation list {}", index + 1),
+                what: format!("revocation list #{}", index + 1),
                 why: error.to_string(),
             })?;
             if let Some(next) = list.next_update().filter(|next| *next < ASN1Time::now()) {
-                tracing::warn!("a revocation list in {} was to be renewed by {next}; it still counts", path.display());
+                tracing::warn!(
+                    path = %path.display(),
+                    next_update = %next,
+                    "certificate revocation list is out of date; using it anyway"
+                );
             }
         }
         Ok(lists)
@@ -242,10 +263,10 @@ impl PemReader {
         let bytes = read(path).map_err(|error| TlsError::Unreadable {
             path: path.to_owned(),
             hint: match error.kind() {
-                io::ErrorKind::NotFound => "check the path in the listener's options",
-                io::ErrorKind::PermissionDenied => "let the user that the broker runs as read it",
-                io::ErrorKind::IsADirectory => "name a file in it",
-                _ => "it has to be a file in PEM",
+                io::ErrorKind::NotFound => "check the path in the listener settings",
+                io::ErrorKind::PermissionDenied => "make the file readable by the user that runs the broker",
+                io::ErrorKind::IsADirectory => "specify a file, not a directory",
+                _ => "specify a PEM file",
             },
             error,
         })?;
@@ -260,11 +281,11 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let kind = fs::metadata(path)?.file_type();
     if kind.is_fifo() || kind.is_socket() {
-        return Err(io::Error::other("it is no regular file")); // reading a pipe would block
+        return Err(io::Error::other("not a regular file")); // reading a pipe would block
     }
     fs::File::open(path)?.take(PEM_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > PEM_BYTES_MAX {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("it has more than {PEM_BYTES_MAX} bytes")));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("file is larger than {PEM_BYTES_MAX} bytes")));
     }
     Ok(bytes)
 }
@@ -276,11 +297,11 @@ fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>
     if chain.is_empty() {
         let has_key = contains(bytes, "PRIVATE KEY-----");
         let hint = if has_key {
-            "it has a private key; the files of certificate and key may be exchanged"
+            "the file contains a private key; check whether the certificate and key paths are swapped"
         } else if contains(bytes, "CERTIFICATE REQUEST-----") {
-            "it has a request for one, which an authority has to sign first"
+            "the file contains a certificate signing request; have it signed by a CA first"
         } else {
-            "it needs at least one block that begins with `-----BEGIN CERTIFICATE-----`"
+            "the file must contain a `-----BEGIN CERTIFICATE-----` block"
         };
         return Err(TlsError::Missing { path: path.to_owned(), wanted: "certificate", hint: hint.to_owned() });
     }
@@ -303,11 +324,11 @@ fn private_key(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsE
         }
     }
     let hint = if contains(bytes, "BEGIN CERTIFICATE-----") {
-        "it has a certificate; the files of certificate and key may be exchanged"
+        "the file contains a certificate; check whether the certificate and key paths are swapped"
     } else if contains(bytes, "BEGIN PUBLIC KEY-----") {
-        "it has a public key, which is the other half"
+        "the file contains a public key; specify the matching private key"
     } else {
-        "it needs a block that begins with `-----BEGIN PRIVATE KEY-----`, `RSA PRIVATE KEY` or `EC PRIVATE KEY`"
+        "the file must contain a `PRIVATE KEY`, `RSA PRIVATE KEY` or `EC PRIVATE KEY` PEM block"
     };
     Err(TlsError::Missing { path: path.to_owned(), wanted: "private key", hint: hint.to_owned() })
 }
@@ -318,7 +339,7 @@ fn check_is_pem(path: &Path, bytes: &[u8], wanted: &'static str, convert: &str) 
     if is_der && !contains(bytes, "-----BEGIN ") {
         let shown = path.display();
         let hint = format!(
-            "it looks like DER or PKCS#12, and PEM is needed: convert it with `{convert} -in {shown} -out NEW.pem`, or \
+            "the file appears to be DER or PKCS#12; convert it to PEM with `{convert} -in {shown} -out NEW.pem` or \
              `openssl pkcs12 -in {shown} -nodes -out NEW.pem`"
         );
         return Err(TlsError::Missing { path: path.to_owned(), wanted, hint });
@@ -327,7 +348,7 @@ fn check_is_pem(path: &Path, bytes: &[u8], wanted: &'static str, convert: &str) 
 }
 
 fn damaged_pem(path: &Path, error: &rustls::pki_types::pem::Error) -> TlsError {
-    TlsError::Damaged { path: path.to_owned(), what: "the PEM in it".to_owned(), why: error.to_string() }
+    TlsError::Damaged { path: path.to_owned(), what: "PEM data".to_owned(), why: error.to_string() }
 }
 
 fn contains(bytes: &[u8], text: &str) -> bool {
@@ -356,15 +377,11 @@ fn warn_of_dates(path: &Path, certificate: &X509Certificate<'_>) {
     let now = ASN1Time::now();
     let path = path.display();
     if validity.not_after < now {
-        tracing::warn!(
-            "a certificate in {path} has expired on {}: renew it, clients will refuse it",
-            validity.not_after
-        );
+        let hint = "renew the certificate; clients will reject it";
+        tracing::warn!(%path, not_after = %validity.not_after, hint, "certificate has expired");
     } else if validity.not_before > now {
-        tracing::warn!(
-            "a certificate in {path} is not valid before {}: check this machine's clock",
-            validity.not_before
-        );
+        let hint = "check the system clock";
+        tracing::warn!(%path, not_before = %validity.not_before, hint, "certificate is not valid yet");
     }
 }
 

@@ -1,26 +1,29 @@
 //! Recognition of other protocols by their first bytes, for error messages with a suggested fix.
 
+use primer_diagnostic::Diagnostic;
+
 /// First bytes of a PROXY header, version 2.
-const PROXY_V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+pub(super) const PROXY_V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+
+pub(super) const PROXY_HINT: &str = "add the proxy's address to this listener's `proxies` setting";
 
 const HTTP_METHODS: [&[u8]; 8] =
     [b"GET ", b"POST ", b"PUT ", b"HEAD ", b"PATCH ", b"DELETE ", b"OPTIONS ", b"CONNECT "];
 
 /// Returns an error message with a suggested fix if the first bytes of a connection are TLS, HTTP or a PROXY header.
 #[must_use]
-pub fn looks_like(bytes: &[u8]) -> Option<&'static str> {
-    if bytes.starts_with(&[0x16, 3]) {
+pub fn looks_like(bytes: &[u8]) -> Option<Diagnostic> {
+    let (protocol, hint) = if bytes.starts_with(&[0x16, 3]) {
         // A TLS handshake record. As MQTT, this would be a CONNECT with invalid flags.
-        Some("this looks like TLS, and the listener has none: connect without TLS, or give the listener a certificate")
+        ("a TLS handshake", "connect without TLS, or configure a certificate for this listener")
     } else if HTTP_METHODS.iter().any(|method| bytes.starts_with(method)) {
-        Some("this looks like HTTP, and the listener speaks MQTT: use a listener with WebSocket")
+        ("an HTTP request", "connect to a WebSocket listener")
     } else if bytes.starts_with(b"PROXY ") || bytes.starts_with(PROXY_V2) {
-        Some(
-            "this looks like a PROXY header, and the listener expects none from there: name the proxy in its `proxies`",
-        )
+        ("a PROXY protocol header", PROXY_HINT)
     } else {
-        None
-    }
+        return None;
+    };
+    Some(Diagnostic::new(format!("expected MQTT, but received {protocol}")).with_hint(hint))
 }
 
 #[cfg(test)]
@@ -28,7 +31,7 @@ mod tests {
     use super::*;
 
     fn says(bytes: &[u8], word: &str) {
-        let said = looks_like(bytes).unwrap_or_default();
+        let said = looks_like(bytes).unwrap().message;
         assert!(said.contains(word), "{bytes:?}: {said}");
     }
 

@@ -1,6 +1,7 @@
 //! Layers between a listening socket and MQTT: PROXY header, TLS and WebSocket. Also counts connections.
 
 use std::{
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{
         Arc,
@@ -9,6 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use primer_diagnostic::Diagnostic;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
@@ -20,7 +22,7 @@ use super::{
 use crate::{
     access::{Credential, Identity, is_loopback},
     access_control::AccessControl,
-    diagnostics::model::ListenerRow,
+    diagnostics::{expiry::Expiry, model::ListenerRow},
     lifecycle::arrival_order::{Arrival, Order},
     options::{Bind, CertificateName, ListenerOptions},
     session::hub::Hub,
@@ -127,8 +129,8 @@ impl Listener {
     }
 
     /// Returns the name of the listener, and the expiry of its certificate in seconds since 1970.
-    pub(crate) fn certificate_end(&self) -> Option<(String, i64)> {
-        Some((self.name().to_owned(), self.tls()?.expires_at_s()))
+    pub(crate) fn expiries(&self) -> Option<(String, Vec<Expiry>)> {
+        Some((self.name().to_owned(), self.tls()?.expiries()))
     }
 
     pub(crate) fn tls(&self) -> Option<&Tls> {
@@ -229,15 +231,15 @@ impl Origin {
         mut self,
         stream: S,
         heard: &ActivityFlag,
-    ) -> Result<(Box<dyn Stream>, Self), String> {
+    ) -> Result<(Box<dyn Stream>, Self), Diagnostic> {
         let mut stream: Box<dyn Stream> = Box::new(stream);
         let options = &self.listener.options;
         if !options.proxies.is_empty() {
             if !self.listener.trusts(self.peer) {
                 heard.note(); // log the connection as denied, even if the peer sends nothing
-                return Err("it is none of the proxies of this listener".to_owned());
+                return Err("address is not a trusted proxy for this listener".into());
             }
-            let told = proxy::read(&mut stream).await.map_err(|error| error.to_string())?;
+            let told = proxy::read(&mut stream).await?;
             heard.begin_anew();
             self.peer = told.source.unwrap_or(self.peer);
             self.is_local = told.source.is_some_and(is_loopback);
@@ -246,7 +248,7 @@ impl Origin {
             }
         }
         if let Some(tls) = &self.listener.tls {
-            let (inner, name) = tls.accept(stream).await.map_err(|error| format!("TLS: {error}"))?;
+            let (inner, name) = tls.accept(stream).await.map_err(tls_failure)?;
             stream = Box::new(inner);
             if let Some(name) = name {
                 self.credential = name.credential.clone();
@@ -254,7 +256,7 @@ impl Origin {
             }
         }
         if let Some(websocket) = &options.websocket {
-            let inner = websocket::accept(stream, websocket).await.map_err(|error| error.to_string())?;
+            let inner = websocket::accept(stream, websocket).await?;
             // The author of a web page, and the client of a proxy, may be anywhere, even if browser or proxy run here.
             self.is_local &= !inner.is_of_others();
             self.is_operator &= !inner.is_of_others();
@@ -264,9 +266,15 @@ impl Origin {
     }
 }
 
+/// Converts the error of a TLS handshake, and keeps its hint.
+pub(super) fn tls_failure(error: io::Error) -> Diagnostic {
+    let cause = error.downcast::<Diagnostic>().unwrap_or_else(|other| Diagnostic::new(other.to_string()));
+    cause.context("TLS handshake failed")
+}
+
 /// Returns the user name from a certificate. A certificate without the required name is refused, because the client
 /// could then choose any user name.
-fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>>, String> {
+fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>>, Diagnostic> {
     let name = match which {
         CertificateName::Unused => return Ok(None),
         CertificateName::Common => name.common,
@@ -274,7 +282,7 @@ fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>
     };
     match name.filter(|name| !name.is_empty()) {
         Some(name) => Ok(Some(name.into())),
-        None => Err("the client's certificate has no name that could be its user name here".to_owned()),
+        None => Err("client certificate has no name that can be used as the username".into()),
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
 };
 
 use ppp::{v1, v2};
+use primer_diagnostic::Hint;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Maximum length of a version 1 header, including the line end.
@@ -28,12 +29,19 @@ pub(crate) struct ProxyHeader {
 /// Reason why there is no valid header.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyError {
-    #[error("the connection was lost: {0}")]
+    #[error("failed to read PROXY protocol header: {0}")]
     Lost(#[from] io::Error),
-    #[error("a proxy's header (PROXY protocol) is wanted, and there is none: does the proxy send it (send-proxy-v2)?")]
+    #[error("missing PROXY protocol header")]
     Missing,
-    #[error("the proxy's header is damaged: {0}")]
+    #[error("invalid PROXY protocol header: {0}")]
     Damaged(String),
+}
+
+impl Hint for ProxyError {
+    fn hint(&self) -> Option<String> {
+        let hint = "enable the PROXY protocol on the proxy (`send-proxy-v2` in HAProxy)";
+        matches!(self, Self::Missing).then(|| hint.to_owned())
+    }
 }
 
 /// Reads the header. The caller limits the time.
@@ -45,7 +53,7 @@ pub(crate) async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> Result<ProxyHe
         header.extend(stream.read_u16().await?.to_be_bytes());
         let len = stream.read_u16().await?;
         if len > REST_BYTES_MAX {
-            return Err(damaged("it has more than 4096 bytes"));
+            return Err(damaged("length exceeds 4096 bytes"));
         }
         header.extend(len.to_be_bytes());
         let rest_at = header.len();
@@ -58,7 +66,7 @@ pub(crate) async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> Result<ProxyHe
     }
     while !header.ends_with(b"\r\n") {
         if header.len() == LINE_BYTES_MAX {
-            return Err(damaged("its line has no end"));
+            return Err(damaged("missing line terminator"));
         }
         header.push(stream.read_u8().await?);
     }
@@ -75,7 +83,7 @@ fn version_2(bytes: &[u8]) -> Result<ProxyHeader, ProxyError> {
     let source = match (header.command, header.addresses) {
         // A health check by the proxy itself.
         (v2::Command::Local, _) | (_, v2::Addresses::Unspecified) => return Ok(ProxyHeader::default()),
-        _ if header.protocol != v2::Protocol::Stream => return Err(damaged("its protocol is no byte stream")),
+        _ if header.protocol != v2::Protocol::Stream => return Err(damaged("transport protocol must be STREAM")),
         (_, v2::Addresses::IPv4(both)) => Some(canonical(both.source_address, both.source_port)),
         (_, v2::Addresses::IPv6(both)) => Some(canonical(both.source_address, both.source_port)),
         (_, v2::Addresses::Unix(_)) => None,
@@ -115,7 +123,7 @@ mod tests {
 
     async fn read_all(bytes: &[u8]) -> (Result<ProxyHeader, String>, Vec<u8>) {
         let mut stream = bytes;
-        let header = read(&mut stream).await.map_err(|error| error.to_string());
+        let header = read(&mut stream).await.map_err(|error| crate::diagnostics::with_inline_hint(&error.into()));
         (header, stream.to_vec())
     }
 
@@ -169,12 +177,15 @@ mod tests {
             &version2(0x21, 0x11, &[0; 5000]),
         ] {
             let (header, _) = read_all(bytes).await;
-            assert!(header.as_ref().is_err_and(|error| error.contains("damaged")), "{bytes:?}: {header:?}");
+            assert!(
+                header.as_ref().is_err_and(|error| error.contains("invalid PROXY protocol header")),
+                "{bytes:?}: {header:?}"
+            );
         }
         for len in 0..28 {
             let whole = version2(0x21, 0x11, &[0; 12]);
             let (header, _) = read_all(whole.get(..len).unwrap()).await;
-            assert!(header.unwrap_err().contains("lost"), "{len} bytes");
+            assert!(header.unwrap_err().contains("failed to read"), "{len} bytes");
         }
     }
 

@@ -128,7 +128,7 @@ pub(crate) fn publish_again(mut due: Due, hub: &Hub, batch: &mut Batch<'_>) {
         due.will = None;
     }
     if due.will.is_some() {
-        tracing::warn!(client_id = %due.client_id, "a will could not be published and is published again");
+        tracing::warn!(client = &*due.client_id, "failed to publish will message; retrying");
     }
     publish(due, hub, batch);
 }

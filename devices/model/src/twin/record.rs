@@ -18,6 +18,7 @@
 use std::collections::BTreeSet;
 
 use primer_core::time::ClusterTime;
+use primer_diagnostic::Hint;
 use prost::Message;
 use serde_json::Value;
 
@@ -35,11 +36,17 @@ const FORMAT_VERSION: u8 = 1;
 #[non_exhaustive]
 pub enum ShadowRecordError {
     /// The first byte names an unknown format.
-    #[error("the shadow has the unknown format {0}; use the release of Primer that wrote the shadow")]
+    #[error("unsupported shadow format version {0}")]
     Format(u8),
     /// The bytes do not follow the format.
-    #[error("the stored shadow is damaged")]
+    #[error("stored shadow is corrupt")]
     Damaged,
+}
+
+impl Hint for ShadowRecordError {
+    fn hint(&self) -> Option<String> {
+        matches!(self, Self::Format(_)).then(|| "use the version of Primer that wrote the shadow".to_owned())
+    }
 }
 
 impl Document {

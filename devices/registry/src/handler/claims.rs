@@ -35,10 +35,11 @@ pub(super) async fn create(service: Arc<Service>, request: CreateClaim) -> Resul
     let key = request.key.map_or_else(|| random_text(6), Ok)?;
     let secret = request.secret.map_or_else(|| random_text(16), Ok)?;
     if secret.trim().eq_ignore_ascii_case(PUBLISHED_SECRET) {
-        return Err("this secret is the published example: leave `secret` out, and the broker makes one".into());
+        return Err(CommandError::invalid("`secret` must not be the example value from the documentation")
+            .with_hint("omit `secret` to generate a random one"));
     }
     if request.count == 0 {
-        return Err("`count` is to be 1 at least: the number of devices".into());
+        return Err("`count` must be at least 1, got 0".into());
     }
     let claim = Claim {
         secret: SecretHash::of(secret.as_bytes()).0,
@@ -49,19 +50,23 @@ pub(super) async fn create(service: Arc<Service>, request: CreateClaim) -> Resul
         is_manual: match request.approve.as_deref() {
             None | Some("auto") => false,
             Some("manual") => true,
-            Some(other) => return Err(format!("`approve` is to be auto or manual, and is {other:.40?}").into()),
+            Some(other) => return Err(format!("`approve` must be auto or manual, got {other:.40?}").into()),
         },
         names: request.names,
     };
     Registration { groups: claim.groups.clone(), ..Registration::default() }.check()?;
     if !is_id(&key) || !is_id(&claim.names) || claim.names.contains(['/', '+', '#']) {
-        return Err("`key` and `names` have 1 to 256 bytes, and `names` has no / + #: * stands for any text".into());
+        return Err(CommandError::invalid(
+            "`key` and `names` must be 1 to 256 bytes long, and `names` must not contain /, + or #",
+        )
+        .with_hint("use * as the wildcard in `names`"));
     }
     if secret.chars().count() < CLAIM_SECRET_CHARS_MIN {
-        return Err(format!("`secret` is to have at least {CLAIM_SECRET_CHARS_MIN} characters").into());
+        return Err(format!("`secret` must be at least {CLAIM_SECRET_CHARS_MIN} characters long").into());
     }
     if service.claims.table.len() >= CLAIMS_MAX {
-        return Err(format!("there are {CLAIMS_MAX} claims: delete some first").into());
+        return Err(CommandError::invalid(format!("claim limit reached ({CLAIMS_MAX})"))
+            .with_hint("delete unused claims with `primer device claim rm KEY`"));
     }
     let mut is_new = false;
     service.claims.table.update(&key, |known| {
@@ -69,7 +74,7 @@ pub(super) async fn create(service: Arc<Service>, request: CreateClaim) -> Resul
         is_new.then(|| serde_json::to_vec(&claim).ok())
     });
     if !is_new {
-        return Err(CommandError::exists(format!("the claim {key:?} exists already")));
+        return Err(CommandError::exists(format!("claim {key:?} already exists")));
     }
     let created = ClaimRow { secret: Some(secret), ..row(&service, key, claim) };
     saved(&service).await?;
@@ -79,14 +84,14 @@ pub(super) async fn create(service: Arc<Service>, request: CreateClaim) -> Resul
 pub(super) async fn delete(service: Arc<Service>, request: DeleteClaim) -> Result<DeleteClaim, CommandError> {
     let key = &request.key;
     if service.claims.table.get(key, |_| Some(())).is_none() {
-        return Err(CommandError::not_found(format!("there is no claim {key:.300?}")));
+        return Err(CommandError::not_found(format!("claim {key:.300?} not found")));
     }
     service.claims.table.set(key, None);
     saved(&service).await?;
     Ok(request)
 }
 
-fn random_text(bytes: usize) -> Result<String, String> {
+fn random_text(bytes: usize) -> Result<String, CommandError> {
     Ok(hexadecimal(&random()?[..bytes]))
 }
 

@@ -36,7 +36,7 @@ struct Changes {
 
 impl Changes {
     /// Returns the changed registration, and its new secret.
-    fn apply(&self, before: &Registration) -> Result<(Registration, Option<String>), String> {
+    fn apply(&self, before: &Registration) -> Result<(Registration, Option<String>), CommandError> {
         let mut after = before.clone();
         self.user.iter().for_each(|user| after.user = Some(user.clone()).filter(|user| !user.is_empty()));
         self.groups.iter().for_each(|groups| after.groups.clone_from(groups));
@@ -62,13 +62,15 @@ pub(super) async fn add(service: Arc<Service>, request: AddDevices) -> Result<Ad
     let AddDevices { ids, user, groups, tags, secret } = request;
     let changes = Changes { user, groups, tags: tags.unwrap_or_default(), secret: secret.or(Some(true)) };
     if !(1..=PAGE_MAX).contains(&ids.len()) {
-        return Err(format!("`ids` is to have 1 to {PAGE_MAX} client identifiers").into());
+        return Err(format!("`ids` must contain 1 to {PAGE_MAX} client IDs, got {}", ids.len()).into());
     }
     let mut seen = BTreeSet::new();
-    let exists = |id: &str| CommandError::exists(format!("the device {id:?} exists already"));
+    let exists = |id: &str| CommandError::exists(format!("device {id:?} already exists"));
     for id in &ids {
         if !is_id(id) || is_assigned(id) || looks_like_secret(id) {
-            return Err(format!("{id:.300?} cannot be a device: an identifier has 1 to 256 bytes of plain text").into());
+            return Err(CommandError::invalid(format!("invalid device ID {id:.300?}")).with_hint(
+                "use 1 to 256 bytes of plain text that does not look like a secret or a broker-assigned ID",
+            ));
         }
         if !seen.insert(id) || service.registry.get(id).is_some() {
             return Err(exists(id));
@@ -107,7 +109,7 @@ pub(super) async fn approve(service: Arc<Service>, request: ApproveDevice) -> Re
     check_registered(&service, id)?;
     service.registry.update(id, |known| match known.filter(|known| known.stage == Stage::Pending) {
         Some(known) => Ok(Some(Registration { stage: Stage::Unused, ..known })),
-        None => Err(format!("the device {id:?} does not wait for approval")),
+        None => Err(CommandError::invalid(format!("device {id:?} is not pending approval"))),
     })?;
     saved(&service).await?;
     Ok(request)
@@ -135,7 +137,7 @@ pub(super) async fn remove(service: Arc<Service>, request: RemoveDevice) -> Resu
     attached.iter().map(String::as_str).chain([id]).for_each(|id| service.presences.remove(id));
     for topic in &topics {
         let empty = Message::new([]).topic(topic).qos(1).retain(true);
-        service.host.node().publish(empty).await.map_err(|error| error.to_string())?;
+        service.host.node().publish(empty).await.map_err(CommandError::invalid)?;
     }
     saved(&service).await?;
     service.host.node().backend().call_others(&RemovePresence { id: id.to_owned() }, |_| true).await;
@@ -169,7 +171,8 @@ fn check_registered(service: &Service, id: &str) -> Result<(), CommandError> {
     match service.registry.get(id) {
         Some(_) => check_disk(&service.host).map_err(CommandError::unavailable),
         None if service.presences.get(id).is_some() => {
-            Err(format!("the device {id:?} is not registered: add it first").into())
+            Err(CommandError::invalid(format!("device {id:?} is not registered"))
+                .with_hint(format!("register it with `primer device create {id}`")))
         }
         None => Err(unknown(id)),
     }

@@ -78,7 +78,7 @@ async fn ban(service: Arc<Service>, request: AddBan) -> Result<Ban, CommandError
 async fn unban(service: Arc<Service>, request: EndBan) -> Result<EndedBan, CommandError> {
     let (kind, who) = banned(request.r#as, &request.who)?;
     if bans::get(service.host.node(), kind, &who).is_none() {
-        return Err(CommandError::not_found(format!("there is no ban of {who:?}")));
+        return Err(CommandError::not_found(format!("no ban found for {who:?}")));
     }
     service.host.set_ban(kind, &who, None).map_err(|error| error.to_string())?;
     saved(&service).await?;
@@ -86,16 +86,16 @@ async fn unban(service: Arc<Service>, request: EndBan) -> Result<EndedBan, Comma
 }
 
 /// Returns the kind of a ban, and `who` in canonical form.
-fn banned(kind: Option<BanKind>, who: &str) -> Result<(BanKind, String), String> {
+fn banned(kind: Option<BanKind>, who: &str) -> Result<(BanKind, String), CommandError> {
     let kind = kind.unwrap_or(BanKind::ClientId);
-    Ok((kind, kind.canonical(who).map_err(|wanted| format!("`who` is to be {wanted}"))?))
+    Ok((kind, kind.canonical(who).map_err(|wanted| format!("`who` must be {wanted}, got {who:?}"))?))
 }
 
 fn twins(service: &Service) -> Result<&Twins, CommandError> {
     service
         .twins
         .as_ref()
-        .ok_or_else(|| CommandError::not_found("there is no twin, because twins are off: set devices.twin = true"))
+        .ok_or_else(|| CommandError::not_found("device twins are disabled").with_hint("set `devices.twin = true`"))
 }
 
 async fn get_twin(service: Arc<Service>, GetTwin { id, name }: GetTwin) -> Result<TwinAnswer, CommandError> {
@@ -147,10 +147,13 @@ fn twin_answer(rejection: Option<&ShadowRejection>, body: &[u8]) -> TwinAnswer {
 }
 
 async fn rebirth(service: Arc<Service>, Rebirth { id }: Rebirth) -> Result<RebirthAsked, CommandError> {
-    let aware = service.sparkplug.as_ref().ok_or("Sparkplug is off: set devices.sparkplug = true")?;
-    let command = aware.rebirth(&id).ok_or("`id` is to be GROUP/NODE or spBv1.0/GROUP/NODE")?;
+    let aware = service.sparkplug.as_ref().ok_or_else(|| {
+        CommandError::invalid("Sparkplug support is disabled").with_hint("set `devices.sparkplug = true`")
+    })?;
+    let command =
+        aware.rebirth(&id).ok_or_else(|| format!("`id` must be GROUP/NODE or spBv1.0/GROUP/NODE, got {id:?}"))?;
     let topic = command.topic_name().map(str::to_owned);
-    service.host.node().publish(command).await.map_err(|error| error.to_string())?;
+    service.host.node().publish(command).await.map_err(CommandError::invalid)?;
     Ok(RebirthAsked { id, topic })
 }
 
@@ -165,9 +168,10 @@ async fn alarms(service: Arc<Service>, _: ListAlarms) -> Result<Vec<Finding>, Co
             severity: Severity::Fault,
             name: "flapping".to_owned(),
             text: format!(
-                "two devices call themselves {id}: the one at {holder} stays, the one at {other} waits {left}"
+                "two devices are using client ID {id:?}; keeping the one at {holder} and blocking the one at {other} \
+                 for {left}"
             ),
-            advice: "give each device a client identifier of its own".to_owned(),
+            hint: "assign a unique client ID to each device".to_owned(),
             client: Some(id.to_owned()),
             ..Finding::default()
         }
@@ -175,18 +179,21 @@ async fn alarms(service: Arc<Service>, _: ListAlarms) -> Result<Vec<Finding>, Co
     let full = service.twins.as_ref().filter(|twins| twins.room() < twins.table.bytes() / 10).map(|_| Finding {
         severity: Severity::Warning,
         name: "twins_full".to_owned(),
-        text: "the twins have over 90 % of their room, and updates that need more are rejected".to_owned(),
-        advice: "remove devices, or raise --memory-limit and --disk-limit".to_owned(),
+        text: "twin storage is over 90% full; updates that exceed the limit will be rejected".to_owned(),
+        hint: "remove unused devices, or increase `--memory-limit` and `--disk-limit`".to_owned(),
         ..Finding::default()
     });
-    Ok(alarms.chain(full).collect())
+    let now_unix_ms = service.host.node().backend().clock().unix_ms();
+    let expiring = service.claims.authority.as_ref().and_then(|ca| ca.expiry.alarm("device registry", now_unix_ms));
+    let expiring = expiring.map(|alarm| Finding { hint: format!("{}, then restart the broker", alarm.hint), ..alarm });
+    Ok(alarms.chain(full).chain(expiring).collect())
 }
 
 /// Returns the duration of a ban or a claim.
-fn duration_ms(seconds: Option<u64>, default_s: u64) -> Result<u64, String> {
+fn duration_ms(seconds: Option<u64>, default_s: u64) -> Result<u64, CommandError> {
     Ok(within("seconds", seconds, default_s, 1..=CENTURY_S)? * 1_000)
 }
 
 fn unknown(id: &str) -> CommandError {
-    CommandError::not_found(format!("there is no device {id:.300?}"))
+    CommandError::not_found(format!("device {id:.300?} not found"))
 }

@@ -107,7 +107,7 @@ pub(super) fn publish(node: &Node, step: &mut Transaction, (id, presence): &Even
 
 /// Counts a message of the registry that a queue has refused. Nobody repeats such a message.
 pub(crate) fn count_refusal(node: &Node, error: &PublishError) {
-    tracing::debug!("Devices: {error}");
+    tracing::debug!(%error, "failed to publish device registry message; dropping it");
     let reason = if let PublishError::Refused { why, .. } = error { reason_of(*why) } else { Reason::InvalidTopic };
     node.drops().add(reason, 1);
 }

@@ -5,11 +5,12 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::bail;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use primer::internal::frontend::{Setting, Settings};
 use primer_bridge::BridgeDefinition;
 use primer_config::bridges::check_key;
+use primer_diagnostic::{Context, Diagnostic};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -21,8 +22,8 @@ Examples:
   primer bridge update office --remote-username site7 --remote-password-file site7.password --rate 100
   primer bridge update office --rate default --out '{ topic = \"alarms/#\", lane = \"alarms\" }'
 
-The options under \"Broker\" are for the connection of this command. Those for the remote begin with --remote-. A list \
-or a table is written as in TOML. The value `default` or '' returns a setting to its default.";
+Options under \"Broker\" control how this command connects to the local broker. Options for the bridge's own \
+connection start with --remote-. Lists and tables use TOML syntax. To reset a setting, pass `default` or ''.";
 
 /// Settings whose arguments are written by hand below.
 const SPECIAL: [&str; 2] = ["address", "out"];
@@ -54,20 +55,22 @@ pub(crate) const OF_REMOTE: [&str; 17] = [
 pub(crate) struct Define {
     /// Name of the bridge.
     pub(super) name: String,
-    /// URL of the remote. Further URLs stand in for the first.
+    /// URL of the remote. Additional URLs are used as fallbacks.
     #[arg(value_name = "URL")]
     urls: Vec<String>,
-    /// The same as an option; may be repeated.
+    /// Same as the URL argument. Can be repeated.
     #[arg(long, value_name = "URL")]
     address: Vec<String>,
-    /// Topics to send and their pattern at the remote, or a mapping as a table of TOML; may be repeated. Replaces all
-    /// `out` mappings; '' leaves none.
+    /// Topic filter to send, with an optional remote topic pattern, or a mapping as a TOML table. Can be repeated.
+    /// Replaces all `out` mappings; pass '' to remove them.
     #[arg(long, value_name = "FILTER[=TO]")]
     out: Vec<String>,
-    /// Topics to receive, and their pattern here; may be repeated. Replaces all `in` mappings; '' leaves none.
+    /// Topic filter to receive, with an optional local topic pattern. Can be repeated. Replaces all `in` mappings; pass
+    /// '' to remove them.
     #[arg(long = "in", value_name = "FILTER[=TO]")]
     inward: Vec<String>,
-    /// TOML or JSON file with keys, at the top or in [bridges.NAME]; `-` is standard input. Other settings win.
+    /// Read settings from a TOML or JSON file (`-` for stdin), at the top level or under [bridges.NAME]. Other options
+    /// override the file.
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -117,7 +120,7 @@ impl Define {
     pub(super) fn keys(&self) -> anyhow::Result<Map<String, Value>> {
         let mut given = Map::new();
         for (key, text) in &self.settings.0 {
-            let value = value_of(key, text).map_err(|why| anyhow!("--{}: {why}", option_of(key)))?;
+            let value = value_of(key, text).with_context(|| format!("--{}", option_of(key)))?;
             given.insert((*key).to_owned(), value);
         }
         let addresses = Vec::from_iter(self.urls.iter().chain(&self.address));
@@ -125,12 +128,12 @@ impl Define {
         given.extend(addresses.first().map(|_| ("address".to_owned(), json!(addresses))));
         for (key, texts) in [("out", &self.out), ("in", &self.inward)] {
             let lists: Result<Vec<_>, _> = texts.iter().map(|text| mappings(text)).collect();
-            let all = lists.map_err(|error| anyhow!("--{key}: {error}"))?.concat();
+            let all = lists.with_context(|| format!("--{key}"))?.concat();
             given.extend(texts.first().map(|_| (key.to_owned(), all.into())));
         }
         self.resolve_files(&mut given, Path::new(""))?;
         let Some(file) = &self.file else { return Ok(given) };
-        let mut keys = keys_of_file(file, &self.name).with_context(|| file.display().to_string())?;
+        let mut keys = keys_of_file(file, &self.name).with_context(|| file.display())?;
         self.resolve_files(&mut keys, file.parent().unwrap_or(Path::new("")))?;
         keys.extend(given);
         Ok(keys)
@@ -163,9 +166,12 @@ fn option_of(key: &str) -> String {
 
 fn check_url(text: &str) -> anyhow::Result<()> {
     match text.split_once('=').filter(|(key, _)| !key.contains("://")) {
-        Some((key, _)) => bail!("a setting is an option: write --{} VALUE", option_of(key)),
+        Some((key, _)) => bail!(
+            Diagnostic::new(format!("expected a URL, got the setting {key:?}"))
+                .with_hint(format!("pass settings as options: `--{} VALUE`", option_of(key)))
+        ),
         None if text.contains("://") => Ok(()),
-        None => bail!("the address is no URL such as mqtt://HOST"),
+        None => bail!("address must be a URL, such as mqtt://HOST"),
     }
 }
 
@@ -184,7 +190,7 @@ fn mappings(text: &str) -> Result<Vec<Value>, toml::de::Error> {
 }
 
 /// Reads the value of a key: as text if the key takes text, and as TOML otherwise.
-fn value_of(key: &str, text: &str) -> Result<Value, String> {
+fn value_of(key: &str, text: &str) -> Result<Value, Diagnostic> {
     let as_text = check_key(key, &text.into());
     // As for a queue. But a user or a table may be called `default`.
     let means_default = text == "default" && key != "username" && key != "table";
@@ -199,16 +205,20 @@ fn value_of(key: &str, text: &str) -> Result<Value, String> {
     }
 }
 
-fn keys_of_file(file: &Path, name: &str) -> anyhow::Result<Map<String, Value>> {
-    let text = if file == "-" { std::io::read_to_string(std::io::stdin()) } else { fs::read_to_string(file) }?;
-    let mut all: Value =
-        if text.trim_start().starts_with('{') { serde_json::from_str(&text)? } else { toml::from_str(&text)? };
+fn keys_of_file(file: &Path, name: &str) -> Result<Map<String, Value>, Diagnostic> {
+    let text = if file == "-" { std::io::read_to_string(std::io::stdin()) } else { fs::read_to_string(file) };
+    let text = text.context("failed to read file")?;
+    let mut all: Value = if text.trim_start().starts_with('{') {
+        serde_json::from_str(&text).context("invalid JSON")?
+    } else {
+        toml::from_str(&text).map_err(|error| error.to_string())?
+    };
     if let Some(bridges) = all.get_mut("bridges") {
-        all = bridges.get_mut(name).with_context(|| format!("there is no table [bridges.{name}]"))?.take();
+        all = bridges.get_mut(name).ok_or_else(|| format!("table [bridges.{name}] not found"))?.take();
     }
-    let Value::Object(keys) = all else { bail!("the keys of a bridge are a table") };
+    let Value::Object(keys) = all else { return Err("bridge definition must be a table".into()) };
     for (key, value) in keys.iter().filter(|(_, value)| !value.is_null()) {
-        check_key(key, value).map_err(|why| anyhow!("{key}: {why}"))?;
+        check_key(key, value).context(key)?;
     }
     Ok(keys)
 }
@@ -230,7 +240,7 @@ mod tests {
             ("password", "1234", json!("1234")),
             ("tls_version", "1.3", json!("1.3")),
             ("rate", "90", json!(90)),
-            ("stamp", "true", json!(true)),
+            ("timestamp", "true", json!(true)),
             ("ttl", "7d", json!("7d")),
             ("rate", "", Value::Null),
             ("rate", "default", Value::Null),
@@ -240,6 +250,6 @@ mod tests {
         ] {
             assert_eq!(value_of(key, text), Ok(value), "{key}={text}");
         }
-        assert!(value_of("stamp", "yes").unwrap_err().contains("true or false"));
+        assert!(value_of("timestamp", "yes").unwrap_err().message.contains("true or false"));
     }
 }

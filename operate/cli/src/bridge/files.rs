@@ -5,6 +5,7 @@ use std::fs;
 
 use primer_bridge::BridgeDefinition;
 use primer_config::{Problem, Settings};
+use primer_diagnostic::Diagnostic;
 use primer_dial::{Server, Tls};
 
 /// Options of `primer pub` in the errors of TLS, with the keys of a bridge.
@@ -22,27 +23,29 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
     for (name, definition) in settings.bridges.iter().filter(|(_, definition)| definition.enabled) {
         let password = definition.password_file.as_ref().and_then(|file| {
             let is_file = fs::metadata(file).map(|there| there.is_file());
-            let read =
-                is_file.and_then(|is| if is { fs::File::open(file) } else { Err(std::io::Error::other("no file")) });
-            Some(("password_file", format!("cannot read {}: {}", file.display(), read.err()?)))
+            let read = is_file.and_then(|is| {
+                if is { fs::File::open(file) } else { Err(std::io::Error::other("not a regular file")) }
+            });
+            Some(("password_file", Diagnostic::new(format!("failed to read {}: {}", file.display(), read.err()?))))
         });
         for (key, says) in password.into_iter().chain(fault_of_tls(definition)) {
             let origin = settings.effective.bridge_origin(name, key);
             let key = format!("bridges.{name}.{key}");
-            faults.push(Problem { origin, key, says }.to_string());
+            faults.push(Problem::new(origin, key, says).to_string());
         }
     }
     faults
 }
 
 /// Reads the certificates, the key and the ciphers. Returns the first fault with its key.
-fn fault_of_tls(definition: &BridgeDefinition) -> Option<(&'static str, String)> {
+fn fault_of_tls(definition: &BridgeDefinition) -> Option<(&'static str, Diagnostic)> {
     let BridgeDefinition { cafile, capath, certfile, keyfile, ciphers, .. } = definition.clone();
     let is_off = cafile.is_none() && capath.is_none() && certfile.is_none() && ciphers.is_none();
     let os_certs = definition.tls_use_os_certs || cafile.is_none() && capath.is_none();
     let tls = Tls { is_off, cafile, capath, os_certs, cert: certfile, key: keyfile, ciphers, ..Tls::default() };
-    let error = primer_dial::tls::config(&Server { tls, ..Server::default() }).err()?.to_string();
-    let named = KEYS.iter().filter_map(|(option, key)| Some((error.find(option)?, *key))).min();
-    let says = KEYS.iter().fold(error, |text, (option, key)| text.replace(option, key));
+    let Diagnostic { message, hint } = primer_dial::tls::config(&Server { tls, ..Server::default() }).err()?.into();
+    let named = KEYS.iter().filter_map(|(option, key)| Some((message.find(option)?, *key))).min();
+    let in_keys = |text: String| KEYS.iter().fold(text, |text, (option, key)| text.replace(option, key));
+    let says = Diagnostic { message: in_keys(message), hint: hint.map(in_keys) };
     Some((named.map_or("address", |(_, key)| key), says))
 }

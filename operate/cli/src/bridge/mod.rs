@@ -16,45 +16,46 @@ use primer_bridge::{
     },
     status::{BridgeStatus, LaneStatus, Phase},
 };
+use primer_diagnostic::Diagnostic;
 use serde_json::{Map, Value};
 
 use self::define::Define;
 pub(crate) use self::define::OF_REMOTE;
 use crate::control::{self, Target, missing_nodes};
 
-/// Commands about bridges.
+/// Manage bridges.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BridgeCommand {
-    /// List the bridges with state and backlog.
+    /// List bridges with their state and backlog.
     Ls(Ls),
-    /// Show a bridge with lanes, counters and definition.
+    /// Show a bridge's state, lanes, counters and settings.
     Show(Show),
-    /// Create a bridge. With a data directory, the bridge outlives a restart.
+    /// Create a bridge. It persists across restarts if the broker has a data directory.
     Create(Define),
-    /// Change the given keys of a bridge. A bridge of the configuration is changed in its file.
+    /// Update a bridge's settings. Bridges defined in the configuration file must be edited there.
     Update(Define),
-    /// Delete a bridge. Messages in the outbox stay, for a new bridge of the same name.
+    /// Delete a bridge. Unsent messages are kept for a new bridge with the same name.
     Rm(Named),
-    /// Disconnect a bridge. The outbox keeps filling.
+    /// Pause a bridge. Messages are queued in its outbox until it is resumed.
     Pause(Named),
-    /// Connect a paused bridge again.
+    /// Resume a paused bridge.
     Resume(Named),
-    /// End the wait after a failure, and try again now.
+    /// Retry immediately instead of waiting for the backoff delay.
     Retry(Retry),
-    /// Send the retained messages of the `out` mappings again.
+    /// Resend the retained messages that match the `out` mappings.
     Sync(Named),
-    /// Connect to each address, and print each step. Takes up to 24 s. Exits with 3 if a step fails.
+    /// Test the connection to each address, step by step. Takes up to 24 seconds. Exits with status 3 if a step fails.
     Test(Named),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Ls {
-    /// Exit with 3 if a bridge lacks a connection, or has a problem or dead letters. Paused, idle and disabled
-    /// bridges pass.
+    /// Exit with status 3 if any bridge is disconnected, has a problem or has dead letters. Paused, idle and disabled
+    /// bridges are ignored.
     #[arg(long)]
     check: bool,
-    /// Show one node in place of the whole cluster.
+    /// Show only this node instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
@@ -73,10 +74,10 @@ pub(crate) struct Named {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Show {
-    /// Exit with 3 if the bridge lacks a connection, or has a problem or dead letters.
+    /// Exit with status 3 if the bridge is disconnected, has a problem or has dead letters.
     #[arg(long)]
     check: bool,
-    /// Show one node in place of the whole cluster.
+    /// Show only this node instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
@@ -86,7 +87,7 @@ pub(crate) struct Show {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Retry {
-    /// Also move the dead letters back into the outbox.
+    /// Also move dead letters back to the outbox.
     #[arg(long)]
     dead_letters: bool,
     #[command(flatten)]
@@ -111,29 +112,23 @@ pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
                 format!("{}{}", show::bridge(&bridge.status, &definition), missing_nodes(&bridge.missing))
             })
         }
-        BridgeCommand::Create(define) => {
-            define.send(|name, definition| CreateBridge { name, definition }, "is created")
-        }
-        BridgeCommand::Update(define) => {
-            define.send(|name, definition| UpdateBridge { name, definition }, "is changed")
-        }
+        BridgeCommand::Create(define) => define.send(|name, definition| CreateBridge { name, definition }, "created"),
+        BridgeCommand::Update(define) => define.send(|name, definition| UpdateBridge { name, definition }, "updated"),
         BridgeCommand::Rm(bridge) => bridge.tell(|name| DeleteBridge { name }, removed),
         BridgeCommand::Pause(bridge) => {
-            bridge.tell(|name| PauseBridge { name }, |_| "is paused, and its outbox keeps filling".to_owned())
+            bridge.tell(|name| PauseBridge { name }, |_| "paused; messages will be queued in its outbox".to_owned())
         }
-        BridgeCommand::Resume(bridge) => {
-            bridge.tell(|name| ResumeBridge { name }, |_| "is not paused any more".to_owned())
-        }
+        BridgeCommand::Resume(bridge) => bridge.tell(|name| ResumeBridge { name }, |_| "resumed".to_owned()),
         BridgeCommand::Retry(Retry { dead_letters, bridge }) => bridge.tell(
             |name| RetryBridge { name, dead_letters: Some(dead_letters) },
             |answer| match dead_letters {
-                true => format!("tries again now; dead letters moved back: {}", answer.outcome.moved),
-                false => "tries again now".to_owned(),
+                true => format!("is retrying; dead letters requeued: {}", answer.outcome.moved),
+                false => "is retrying".to_owned(),
             },
         ),
         BridgeCommand::Sync(bridge) => bridge.tell(
             |name| SyncBridge { name },
-            |answer| format!("sends the retained messages again; queued: {}", answer.outcome.queued),
+            |answer| format!("is syncing; retained messages queued: {}", answer.outcome.queued),
         ),
         BridgeCommand::Test(Named { name, target }) => {
             let trial = control::call(&target, &TestBridge { name })?;
@@ -151,7 +146,7 @@ impl Named {
         request: impl FnOnce(String) -> C,
         predicate: impl FnOnce(&C::Answer) -> String,
     ) -> anyhow::Result<()> {
-        let sentence = |answer: &C::Answer| format!("the bridge {:?} {}\n", self.name, predicate(answer));
+        let sentence = |answer: &C::Answer| format!("bridge {:?} {}\n", self.name, predicate(answer));
         control::show(&self.target, &request(self.name.clone()), sentence)
     }
 }
@@ -159,19 +154,26 @@ impl Named {
 impl Define {
     fn send<C: Command>(&self, request: fn(String, Map<String, Value>) -> C, predicate: &str) -> anyhow::Result<()> {
         let name = &self.name;
-        self.target.check_login("The password for the remote is --remote-password")?;
+        self.target.check_login("use `--remote-password` to set the password for the remote")?;
         let keys = self.keys()?;
         if keys.is_empty() {
-            bail!("no setting is given: add an address, --out, --in, --file, or another option of --help");
+            bail!(
+                Diagnostic::new("no settings specified")
+                    .with_hint("pass a URL, `--out`, `--in`, `--file` or another option listed in `--help`")
+            );
         }
         let done = control::show(&self.target, &request(name.clone(), keys), |_| {
-            format!("the bridge {name:?} {predicate}; `primer bridge test {name}` checks the connection\n")
+            format!("bridge {name:?} {predicate}; run `primer bridge test {name}` to check the connection\n")
         });
         let given = &self.target.given;
         let may_mean_remote = given.username.is_some() || given.server().is_tls();
         done.map_err(|error| match may_mean_remote && !error.is::<control::Refusal>() {
             true => {
-                error.context("--username and --cafile are for this command; for the remote, begin them with --remote-")
+                let hint = "`--username` and `--cafile` apply to the local broker; for the bridge's remote, use \
+                            `--remote-username` and `--remote-cafile`";
+                let error = crate::report::diagnose(&error);
+                let hint = error.hint.as_ref().map_or_else(|| hint.to_owned(), |first| format!("{first}; {hint}"));
+                error.with_hint(hint).into()
             }
             false => error,
         })
@@ -181,9 +183,9 @@ impl Define {
 fn removed(bridge: &BridgeDetails) -> String {
     let lanes = bridge.status.lanes.iter().filter(|lane| lane.messages > 0);
     let staying = lanes.map(|LaneStatus { queue, messages, .. }| {
-        format!("\nthe queue {queue} stays with its messages ({messages}); `primer queue rm {queue}` deletes them")
+        format!("\nkept queue {queue:?} with a backlog of {messages}; run `primer queue rm {queue}` to delete it")
     });
-    format!("is gone{}", staying.collect::<String>())
+    format!("deleted{}", staying.collect::<String>())
 }
 
 fn has_trouble(status: &BridgeStatus) -> bool {

@@ -18,7 +18,7 @@ use crate::{
 /// Returns a table of the bridges, and a line for each error and problem.
 pub(crate) fn list(all: &[BridgeStatus]) -> String {
     if all.is_empty() {
-        return "there are no bridges: `primer bridge create NAME URL --out FILTER` makes one\n".to_owned();
+        return "no bridges; create one with `primer bridge create NAME URL --out FILTER`\n".to_owned();
     }
     let mut table = Table::new(&[
         ("BRIDGE", Left),
@@ -55,28 +55,28 @@ pub(crate) fn list(all: &[BridgeStatus]) -> String {
 /// Returns the state, the figures, the lanes and the definition of a bridge.
 pub(super) fn bridge(status: &BridgeStatus, definition: &BridgeDefinition) -> String {
     let BridgeStatus { window, in_flight, in_rate, out_rate, counters, .. } = status;
-    let source = if status.is_configured { "the configuration" } else { "a command" };
+    let source = if status.is_configured { "defined in the configuration file" } else { "created by command" };
     let link = [
         status.version.as_ref().map(|version| format!("MQTT {version}")),
         (status.state == Phase::Connected).then(|| format!("{in_flight} of {window} in flight")),
-        status.ack_ms.map(|ms| format!("acknowledged in {ms:.1} ms")),
+        status.ack_ms.map(|ms| format!("ack latency {ms:.1} ms")),
     ];
     let backlog = [
-        Some(format!("{} in {}", count(status.backlog as u64), bytes(status.backlog_bytes))),
+        Some(format!("{} ({})", count(status.backlog as u64), bytes(status.backlog_bytes))),
         status.oldest_ms.map(|ms| format!("oldest {}", span(ms))),
         status.drain_ms.map(|ms| format!("empty in {}", span(ms))),
         status.full_ms.map(|ms| if ms == 0 { "full".to_owned() } else { format!("full in {}", span(ms)) }),
     ];
     let lines = [
-        ("bridge", format!("{}, defined by {source}", status.name)),
+        ("bridge", format!("{} ({source})", status.name)),
         ("state", state(status)),
         ("node", status.node.clone().unwrap_or_default()),
         ("remote", format!("{} as {:?}", status.address, status.client_id)),
-        ("link", joined(link)),
+        ("connection", joined(link)),
         ("last error", status.error.clone().unwrap_or_default()),
-        ("next try", status.retry_in_ms.map(|ms| format!("in {}", span(ms))).unwrap_or_default()),
+        ("next retry", status.retry_in_ms.map(|ms| format!("in {}", span(ms))).unwrap_or_default()),
         ("backlog", joined(backlog)),
-        ("rates", format!("{in_rate:.1}/s into the outbox, {out_rate:.1}/s acknowledged")),
+        ("rates", format!("{in_rate:.1}/s queued, {out_rate:.1}/s acknowledged")),
     ];
     let problems = status.problems.iter().map(|text| ("problem", text.clone()));
     let mut text = String::new();
@@ -102,7 +102,7 @@ pub(super) fn steps(steps: &[TrialStep]) -> String {
 fn state(status: &BridgeStatus) -> String {
     match (status.state, &status.node) {
         (Phase::Connected | Phase::Disconnected, _) => format!("{} for {}", status.state.name(), span(status.since_ms)),
-        (Phase::Standby, Some(node)) if status.is_connected => format!("connected at {}", plain(node)),
+        (Phase::Standby, Some(node)) if status.is_connected => format!("connected on {}", plain(node)),
         (phase, _) => phase.name(),
     }
 }
@@ -137,12 +137,12 @@ fn counted(counters: &BridgeCounters) -> [(&'static str, String); 7] {
     ];
     [
         ("connects", count(counters.connects)),
-        ("sent", format!("{}, acknowledged {}, again {}", count(sent), count(acknowledged), count(again))),
+        ("sent", format!("{}, acknowledged {}, retried {}", count(sent), count(acknowledged), count(again))),
         ("received", count(counters.received)),
-        ("left out", joined(left_out.map(above_zero))),
-        ("refused there", by_reason(&counters.refused)),
-        ("refused here", by_reason(&counters.refused_here)),
-        ("held by rate", if counters.held_s > 0.0 { format!("{:.1} s", counters.held_s) } else { String::new() }),
+        ("skipped", joined(left_out.map(above_zero))),
+        ("rejected out", by_reason(&counters.refused)),
+        ("rejected in", by_reason(&counters.refused_here)),
+        ("throttled", if counters.held_s > 0.0 { format!("{:.1} s", counters.held_s) } else { String::new() }),
     ]
 }
 

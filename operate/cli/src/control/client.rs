@@ -6,8 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use primer_broker::access::COMMAND_LINE_PREFIX;
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::{
     ReasonCode,
     client::{Event, Message, Options, Outgoing, Session},
@@ -64,7 +65,7 @@ impl Client {
         let (connection, context) = target.connection()?;
         let client = Self::open(connection, receive_max);
         let Some(name) = context else { return client };
-        client.with_context(|| crate::context::blame(&name))
+        client.map_err(|error| crate::context::blame(&name, error))
     }
 
     fn open(connection: Connection, receive_max: Option<u16>) -> anyhow::Result<Self> {
@@ -194,7 +195,7 @@ impl Client {
                 is_asked = false;
             } else if left >= SILENCE {
                 if is_asked {
-                    bail!("{} does not answer any more", self.address);
+                    bail!("broker at {} stopped responding", self.address);
                 }
                 self.session.ping();
                 self.flush()?;
@@ -208,28 +209,28 @@ impl Client {
         let address = &self.address;
         let event = match self.session.next_event() {
             Ok(event) => event,
-            Err(error) => bail!("{address} broke the protocol: {} [{}]", error.detail, error.clause),
+            Err(error) => bail!("protocol violation by broker at {address}: {} [{}]", error.detail, error.clause),
         };
         match &event {
             Some(Event::Refused { code, why }) => {
                 let reason = ReasonCode(*code);
-                let hint = match reason {
-                    ReasonCode::BAD_USER_NAME_OR_PASSWORD | ReasonCode::NOT_AUTHORIZED => " (-u NAME -P PASSWORD)",
-                    _ => "",
-                };
-                bail!("{address}: {}{hint}", refusal("the broker refused the connection", reason, why.as_deref()));
+                let mut error = refusal(&format!("broker at {address} refused the connection"), reason, why.as_deref());
+                if matches!(reason, ReasonCode::BAD_USER_NAME_OR_PASSWORD | ReasonCode::NOT_AUTHORIZED) {
+                    error.hint.get_or_insert_with(|| "pass valid credentials with `-u NAME -P PASSWORD`".to_owned());
+                }
+                bail!(error);
             }
             Some(Event::Published { reason, why, .. }) if reason.is_error() => {
                 self.refused += 1;
-                bail!("{}", refusal("the broker refused it", *reason, why.as_deref()));
+                bail!(refusal("broker rejected the message", *reason, why.as_deref()));
             }
             Some(Event::Subscribed { codes, why, .. }) => {
                 if let Some(code) = codes.iter().map(|code| ReasonCode(*code)).find(|code| code.is_error()) {
-                    bail!("{}", refusal("the broker refused it", code, why.as_deref()));
+                    bail!(refusal("broker rejected the subscription", code, why.as_deref()));
                 }
             }
             Some(Event::Ended { reason, why }) => {
-                bail!("{address}: {}", refusal("the broker ended the connection", *reason, why.as_deref()));
+                bail!(refusal(&format!("broker at {address} closed the connection"), *reason, why.as_deref()));
             }
             _ => {}
         }
@@ -242,13 +243,13 @@ impl Client {
         let address = &self.address;
         let mut bytes = [0; READ_BYTES];
         match self.stream.read(&mut bytes, patience) {
-            Ok(0) => bail!("{address} closed the connection"),
+            Ok(0) => bail!("broker at {address} closed the connection"),
             Ok(n) => {
                 self.session.received(bytes.get(..n).unwrap_or_default());
                 Ok(true)
             }
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Ok(false),
-            Err(error) => bail!("the connection to {address}: {}", primer_dial::reason(&error)),
+            Err(error) => bail!(primer_dial::reason(&error).context(format!("lost connection to {address}"))),
         }
     }
 
@@ -263,7 +264,7 @@ impl Client {
         while self.read(Duration::from_secs(1))? {
             while self.next_event()?.is_some() {}
         }
-        bail!("the connection to {}: {}", self.address, primer_dial::reason(&error))
+        bail!(primer_dial::reason(&error).context(format!("lost connection to {}", self.address)))
     }
 }
 
@@ -285,9 +286,12 @@ fn arrived(message: Message) -> Arrived {
     }
 }
 
-fn refusal(what: &str, reason: ReasonCode, why: Option<&str>) -> String {
-    match why {
-        Some(why) => format!("{what}: {} ({why})", reason.name()),
-        None => format!("{what}: {}", reason.name()),
+/// Describes a refusal. A Reason String has the form `MESSAGE` or `MESSAGE (hint: HINT)`.
+fn refusal(what: &str, reason: ReasonCode, why: Option<&str>) -> Diagnostic {
+    let name = reason.name();
+    let Some(why) = why else { return Diagnostic::new(format!("{what}: {name}")) };
+    match why.strip_suffix(')').and_then(|why| why.split_once(" (hint: ")) {
+        Some((why, hint)) => Diagnostic::new(format!("{what}: {name} ({why})")).with_hint(hint),
+        None => Diagnostic::new(format!("{what}: {name} ({why})")),
     }
 }

@@ -10,39 +10,39 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Connection {
-    /// Host name or address of the broker [default: that of the current context, or else this machine].
+    /// Broker hostname or IP address [default: from the current context, otherwise localhost].
     #[arg(short = 'h', long, env = "PRIMER_HOST", value_parser = host, help_heading = "Broker")]
     pub(crate) host: Option<String>,
-    /// Port of the broker [default: 1883, or 8883 with TLS].
+    /// Broker port [default: 1883, or 8883 with TLS].
     #[arg(short, long, env = "PRIMER_PORT", help_heading = "Broker")]
     pub(crate) port: Option<u16>,
-    /// Unix socket of the broker, instead of host and port.
+    /// Connect to this Unix socket instead of a host and port.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["host", "port"], help_heading = "Broker")]
     pub(crate) unix: Option<PathBuf>,
-    /// User name. Without one, a command that manages the broker at this machine uses the operators' socket.
+    /// Username. If omitted, management commands connect to a local broker through its operator socket.
     #[arg(short, long, env = "PRIMER_USERNAME", help_heading = "Broker")]
     pub(crate) username: Option<String>,
     /// Password.
     #[arg(short = 'P', long, env = "PRIMER_PASSWORD", hide_env_values = true, help_heading = "Broker")]
     #[arg(allow_hyphen_values = true)]
     pub(crate) password: Option<String>,
-    /// File with the certificates of the authorities to trust; turns TLS on.
+    /// File of trusted CA certificates. Enables TLS.
     #[arg(long, value_name = "FILE", env = "PRIMER_CAFILE", help_heading = "Broker")]
     pub(crate) cafile: Option<PathBuf>,
-    /// Directory with certificate files of the authorities to trust; turns TLS on.
+    /// Directory of trusted CA certificates. Enables TLS.
     #[arg(long, value_name = "DIR", help_heading = "Broker")]
     capath: Option<PathBuf>,
-    /// Trust the authorities of this system; turns TLS on.
+    /// Trust the system's CA certificates. Enables TLS.
     #[arg(long, help_heading = "Broker")]
     #[serde(skip_serializing_if = "Not::not")]
     tls_use_os_certs: bool,
-    /// File with the client certificate.
+    /// Client certificate file.
     #[arg(long, value_name = "FILE", requires = "cert_key", help_heading = "Broker")]
     cert: Option<PathBuf>,
-    /// File with the private key of the client certificate.
+    /// Private key file for the client certificate.
     #[arg(long, value_name = "FILE", requires = "cert", help_heading = "Broker")]
     cert_key: Option<PathBuf>,
-    /// Accept a certificate for another host name.
+    /// Skip hostname verification of the broker's certificate.
     #[arg(long, help_heading = "Broker")]
     #[serde(skip_serializing_if = "Not::not")]
     insecure: bool,
@@ -123,5 +123,9 @@ impl Connection {
 fn host(text: &str) -> Result<String, &'static str> {
     // An IPv6 address has at least two colons.
     let has_port = text.matches(':').count() == 1;
-    if has_port || text.contains('/') { Err("give the host alone, and the port with -p") } else { Ok(text.to_owned()) }
+    if has_port || text.contains('/') {
+        Err("must be a hostname or IP address without a port (use -p for the port)")
+    } else {
+        Ok(text.to_owned())
+    }
 }

@@ -15,6 +15,7 @@ use std::{
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
 use primer::internal::frontend::Command;
+use primer_diagnostic::{Diagnostic, Hint};
 use primer_mqtt::{
     ReasonCode,
     codec::properties::{PropertiesBuf, Property},
@@ -34,10 +35,10 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) struct Target {
     #[command(flatten)]
     pub(crate) given: Connection,
-    /// Saved address and login to use [default: the current context, unless -h, -p or --unix is given].
+    /// Context to use [default: the current context, unless -h, -p or --unix is specified].
     #[arg(long, value_name = "NAME", env = "PRIMER_CONTEXT", help_heading = "Broker")]
     context: Option<String>,
-    /// Print JSON instead of text, also for an error.
+    /// Print output and errors as JSON.
     #[arg(long)]
     pub(crate) json: bool,
     /// Print help.
@@ -66,7 +67,9 @@ impl Target {
     pub(crate) fn check_login(&self, remedy: &str) -> anyhow::Result<()> {
         let is_typed = self.given.password.is_some() && std::env::var_os("PRIMER_PASSWORD").is_none();
         if is_typed && self.given.username.is_none() {
-            bail!("--password is for the login of this command, together with --username. {remedy}");
+            bail!(
+                Diagnostic::new("`--password` authenticates this command and requires `--username`").with_hint(remedy)
+            );
         }
         Ok(())
     }
@@ -78,6 +81,7 @@ pub(crate) struct Refusal {
     /// Stable name of the kind, such as `NOT_FOUND`.
     pub(crate) code: String,
     message: String,
+    hint: Option<String>,
 }
 
 impl fmt::Display for Refusal {
@@ -88,11 +92,17 @@ impl fmt::Display for Refusal {
 
 impl std::error::Error for Refusal {}
 
+impl Hint for Refusal {
+    fn hint(&self) -> Option<String> {
+        self.hint.clone()
+    }
+}
+
 /// Options of a command that answers for the cluster, or for one node.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct NodeScope {
-    /// Name of one node, in place of the whole cluster.
+    /// Only include this node instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
     #[command(flatten)]
@@ -138,15 +148,16 @@ impl Control {
                 continue;
             }
             let mut answer: Value =
-                serde_json::from_slice(&arrived.payload).context("the broker's answer is not JSON")?;
-            let Some(first) = answer.pointer_mut("/responses/0") else { bail!("the broker's answer has no response") };
+                serde_json::from_slice(&arrived.payload).context("broker response is not valid JSON")?;
+            let Some(first) = answer.pointer_mut("/responses/0") else { bail!("broker response is empty") };
             if let Some(why) = first.get("error").and_then(Value::as_str) {
-                bail!(Refusal { code: text(&first["code"]).to_owned(), message: why.to_owned() });
+                let hint = first["hint"].as_str().map(str::to_owned);
+                bail!(Refusal { code: text(&first["code"]).to_owned(), message: why.to_owned(), hint });
             }
             return Ok(first.get_mut("data").map(Value::take).unwrap_or_default());
         }
-        let hint = if self.client.has_acks() { "" } else { ": check that the user may write to $CONTROL/#" };
-        bail!("the broker has not answered within {} s{hint}", TIMEOUT.as_secs())
+        let hint = (!self.client.has_acks()).then(|| "check that the user can publish to $CONTROL/#".to_owned());
+        bail!(Diagnostic { message: format!("no response from the broker after {} s", TIMEOUT.as_secs()), hint })
     }
 
     pub(crate) fn end(self) -> anyhow::Result<()> {
@@ -164,10 +175,10 @@ fn subject(handler: &'static str) -> &'static str {
         "device" => "devices",
         "cluster" => "clusters",
         "broker" => "clients",
-        "logging" => "the log level",
+        "logging" => "log levels",
         "access" => "users and ACL rules",
-        "http" => "HTTP",
-        "config" => "the configuration",
+        "http" => "the HTTP server",
+        "config" => "configuration",
         other => other,
     }
 }
@@ -176,14 +187,14 @@ fn subject(handler: &'static str) -> &'static str {
 fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
     let said = error.to_string();
     if said.contains(ReasonCode::NOT_AUTHORIZED.name()) {
-        return error.context(format!(
-            "commands about {about} need the operators' socket, or a user who may write to $CONTROL/#. For the \
-             socket, run the command on the broker's machine without -h and -u, as the user who has started the \
-             broker, or with sudo for the service. `primer user create NAME --rights admin` makes such a user"
+        return error.context(Diagnostic::new(format!("permission denied to manage {about}")).with_hint(
+            "run this command on the broker's machine without `-h` or `-u`, as the broker's user or with sudo, or log \
+             in as a user who can publish to $CONTROL/# (create one with `primer user create NAME --permissions \
+             admin`)",
         ));
     }
     if said.contains(ReasonCode::TOPIC_NAME_INVALID.name()) {
-        return error.context(format!("this broker does not support commands about {about}: it runs without {about}"));
+        return error.context(format!("this broker is running without support for managing {about}"));
     }
     error
 }
@@ -212,7 +223,9 @@ pub(crate) fn show<C: Command>(
 
 /// Reads an answer into its type.
 pub(crate) fn read<T: DeserializeOwned>(data: Value) -> anyhow::Result<T> {
-    serde_json::from_value(data).context("cannot read the broker's answer; use the `primer` of the broker's version")
+    serde_json::from_value(data).with_context(|| {
+        Diagnostic::new("failed to parse broker response").with_hint("use the same version of `primer` as the broker")
+    })
 }
 
 /// Returns the exit code of a command that has worked: 3 if it has found the broker in trouble.
@@ -228,7 +241,7 @@ pub(crate) fn print<T: Serialize>(target: &Target, data: &T, people: impl FnOnce
 
 /// Returns a line about the nodes that an answer leaves out; empty if there are none.
 pub(crate) fn missing_nodes(missing: &[String]) -> String {
-    if missing.is_empty() { String::new() } else { format!("\nno answer from {}\n", plain(&missing.join(", "))) }
+    if missing.is_empty() { String::new() } else { format!("\nno response from {}\n", plain(&missing.join(", "))) }
 }
 
 /// Error of a write to a closed standard output.

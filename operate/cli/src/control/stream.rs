@@ -5,7 +5,8 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
+use primer_diagnostic::Diagnostic;
 use primer_dial::{LinkError, Server, tls};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -34,7 +35,10 @@ pub(super) struct Way {
 impl Link {
     /// Connects. Returns the link, and the way that it has taken.
     pub(super) fn open(connection: &Connection) -> anyhow::Result<(Self, Way)> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("the runtime")?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("failed to start async runtime")?;
         let mut server = connection.server();
         for path in operator_socket::candidates(connection.port).into_iter().filter(|_| connection.prefers_socket()) {
             let socket = Server { unix: Some(path), ..Server::default() };
@@ -65,16 +69,17 @@ impl Link {
     }
 }
 
-/// Describes a failed connection with the names of the options of `primer queue` and `primer rule`.
-fn explain(error: LinkError) -> anyhow::Error {
-    match error {
-        LinkError::Refused { place, why } => {
-            let start = system_service::how_to_start();
-            anyhow!("no broker at {place}: {why}. Is it running? {start}; -h and -p name another")
+/// Describes a failed connection, using this CLI's names for the options.
+fn explain(error: LinkError) -> Diagnostic {
+    let start = system_service::how_to_start();
+    let own_hint = match error {
+        LinkError::Refused { .. } => {
+            Some(format!("start the broker with `{start}`, or specify its address with `-h` and `-p`"))
         }
-        LinkError::Unix { path, why } => {
-            anyhow!("no broker at {}, or none that this user may reach: {why}", path.display())
-        }
-        other => anyhow!("{}", other.to_string().replace("--key", "--cert-key")),
-    }
+        LinkError::Name { .. } => Some("check the hostname passed to `-h`".to_owned()),
+        _ => None,
+    };
+    let Diagnostic { message, hint } = error.into();
+    let rename = |text: String| text.replace("--key", "--cert-key");
+    Diagnostic { message: rename(message), hint: own_hint.or_else(|| hint.map(rename)) }
 }

@@ -14,15 +14,15 @@ use crate::{
 /// Commands about claims.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClaimCommand {
-    /// Create a claim, and print its key and secret for the firmware.
+    /// Create a provisioning claim and print the key and secret to use in device firmware.
     Create(Create),
-    /// List the claims.
+    /// List claims.
     #[command(disable_help_flag = true)]
     Ls(Target),
-    /// Delete a claim. Its devices stay.
+    /// Delete a claim. Devices that registered with it are kept.
     #[command(disable_help_flag = true)]
     Rm {
-        /// Key of the claim.
+        /// Claim key.
         key: String,
         #[command(flatten)]
         target: Target,
@@ -32,25 +32,25 @@ pub(crate) enum ClaimCommand {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Create {
-    /// Pattern of the names that devices may take, with * for any text, such as 'pump-*'.
+    /// Pattern that device names must match, with * as a wildcard, such as 'pump-*'.
     #[arg(long, value_name = "PATTERN")]
     names: String,
-    /// Maximum number of devices.
+    /// Maximum number of devices that can register.
     #[arg(long, value_name = "N")]
     count: u64,
-    /// Time after which the claim ends.
+    /// Time until the claim expires.
     #[arg(long = "for", value_name = "TIME", default_value = "7d", value_parser = units::time)]
     duration: Duration,
-    /// Group of the new devices; may be repeated.
+    /// Group to add new devices to. Can be repeated.
     #[arg(long = "group", value_name = "NAME")]
     groups: Vec<String>,
-    /// With manual, each device waits for `primer device approve`.
+    /// Approval mode. With `manual`, each device must be approved with `primer device approve`.
     #[arg(long, default_value = "auto", value_parser = ["auto", "manual"])]
     approve: String,
-    /// Key that the firmware has already; by default a new one.
+    /// Use an existing key instead of generating one.
     #[arg(long)]
     key: Option<String>,
-    /// Secret that the firmware has already, of at least 16 characters; by default a new one.
+    /// Use an existing secret (at least 16 characters) instead of generating one.
     #[arg(long, env = "PRIMER_CLAIM_SECRET", hide_env_values = true)]
     secret: Option<String>,
     #[command(flatten)]
@@ -70,7 +70,7 @@ pub(super) fn run(command: ClaimCommand) -> anyhow::Result<()> {
         }
         ClaimCommand::Ls(target) => control::show(&target, &ListClaims {}, |list| show::claims(&list.claims)),
         ClaimCommand::Rm { key, target } => {
-            control::show(&target, &DeleteClaim { key }, |deleted| format!("the claim {:?} is gone\n", deleted.key))
+            control::show(&target, &DeleteClaim { key }, |deleted| format!("deleted claim {:?}\n", deleted.key))
         }
     }
 }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
+use primer_diagnostic::Diagnostic;
 use primer_registry::{commands::ListDevices, status::DevicePage};
 
 use super::show;
 use crate::{
     control::{self, Control, Target},
-    units,
+    report, units,
 };
 
 /// Maximum number of devices in one answer of the broker.
@@ -17,36 +18,36 @@ const PAGE_MAX: usize = 1_000;
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Ls {
-    /// Only identifiers that match, with * for any text.
+    /// Only list devices whose ID matches this pattern, with * as a wildcard.
     pattern: Option<String>,
-    /// Only devices that are online.
+    /// Only list online devices.
     #[arg(long)]
     online: bool,
-    /// Only devices that are not online.
+    /// Only list offline devices.
     #[arg(long, conflicts_with = "online")]
     offline: bool,
-    /// Only registered devices.
+    /// Only list registered devices.
     #[arg(long)]
     registered: bool,
-    /// Only devices that wait for approval.
+    /// Only list devices that are pending approval.
     #[arg(long)]
     pending: bool,
-    /// Only members of this group.
+    /// Only list members of this group.
     #[arg(long)]
     group: Option<String>,
-    /// Only devices with this tag, or with this value of the tag.
+    /// Only list devices that have this tag, optionally with this value.
     #[arg(long, value_name = "NAME[=VALUE]")]
     tag: Option<String>,
-    /// Only devices that were connected within this time, such as 1h.
+    /// Only list devices seen within this period, such as 1h.
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     since: Option<Duration>,
-    /// Only devices that were not connected within this time.
+    /// Only list devices not seen within this period.
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     silent: Option<Duration>,
-    /// Maximum number of devices.
+    /// Maximum number of devices to list.
     #[arg(long, value_name = "N", default_value = "1000", value_parser = clap::value_parser!(u32).range(1..))]
     max: u32,
-    /// List all devices, however many.
+    /// List all devices, without a limit.
     #[arg(long, conflicts_with = "max")]
     all: bool,
     #[command(flatten)]
@@ -84,7 +85,10 @@ impl Ls {
         let text = if self.target.json { serde_json::to_string(&all)? + "\n" } else { show::list(&all.devices) };
         control::write(text.as_bytes())?;
         if all.next.is_some() {
-            eprintln!("primer: these are the first {wanted} devices; --all lists the others too");
+            report::note(
+                Diagnostic::new(format!("showing the first {wanted} devices"))
+                    .with_hint("use `--all` to list all devices"),
+            );
         }
         Ok(())
     }

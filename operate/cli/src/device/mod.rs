@@ -17,31 +17,31 @@ use crate::{
 /// Commands about devices.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeviceCommand {
-    /// List the devices: who is online, from where, and since when.
+    /// List devices with their connection state and address.
     Ls(list::Ls),
-    /// Show a device with its counters, products and twins.
+    /// Show a device's state, counters, products and twins.
     Show(Named),
-    /// Register devices, and print their secrets. The broker cannot show a secret again.
+    /// Register devices and print their secrets. The secrets cannot be retrieved later.
     Create(register::Add),
-    /// Change the groups, tags, user or secret of a device. Disconnects the device, except for tags.
+    /// Update a device's groups, tags, username or secret. The device is disconnected unless only its tags change.
     Update(register::Update),
-    /// Let a device that waits for approval have its credentials at its next request.
+    /// Approve a pending device. It receives its credentials on its next request.
     Approve(Named),
-    /// Remove a device with its secret, session, presence, twins, and its entities in Home Assistant.
+    /// Delete a device, including its secret, session, presence, twins and Home Assistant entities.
     Rm(Destructive<Named>),
-    /// Manage claims, with which new devices register themselves.
+    /// Manage provisioning claims, which let new devices register themselves.
     #[command(subcommand)]
     Claim(claim::ClaimCommand),
-    /// Show, change or delete the twin of a device.
+    /// Show, update or delete a device twin.
     Twin(twin::Twin),
-    /// Ask the Sparkplug edge node GROUP/NODE to repeat its births.
+    /// Ask a Sparkplug edge node (GROUP/NODE) to republish its birth messages.
     Rebirth(Named),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Named {
-    /// Identifier of the device.
+    /// Device ID.
     id: String,
     #[command(flatten)]
     target: Target,
@@ -56,20 +56,20 @@ pub(crate) fn run(command: DeviceCommand) -> anyhow::Result<()> {
         DeviceCommand::Create(add) => add.run(),
         DeviceCommand::Update(update) => update.run(),
         DeviceCommand::Approve(Named { id, target }) => {
-            control::show(&target, &ApproveDevice { id }, |device| format!("the device {:?} is approved\n", device.id))
+            control::show(&target, &ApproveDevice { id }, |device| format!("approved device {:?}\n", device.id))
         }
         DeviceCommand::Rm(asking) => {
             let Named { id, target } =
-                asking.confirm(|one| format!("Delete the device {:?} with its session and its twin?", one.id))?;
+                asking.confirm(|one| format!("Delete device {:?}, including its session and twin?", one.id))?;
             control::show(&target, &RemoveDevice { id }, |device| match device.cleared {
-                0 => format!("the device {:?} is gone\n", device.id),
-                count => format!("the device {:?} is gone; retained messages deleted: {count}\n", device.id),
+                0 => format!("deleted device {:?}\n", device.id),
+                count => format!("deleted device {:?}; retained messages deleted: {count}\n", device.id),
             })
         }
         DeviceCommand::Claim(command) => claim::run(command),
         DeviceCommand::Twin(twin) => twin.run(),
         DeviceCommand::Rebirth(Named { id, target }) => {
-            control::show(&target, &Rebirth { id }, |node| format!("the device {:?} is asked for a rebirth\n", node.id))
+            control::show(&target, &Rebirth { id }, |node| format!("sent rebirth request to device {:?}\n", node.id))
         }
     }
 }

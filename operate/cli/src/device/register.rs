@@ -2,32 +2,36 @@
 
 use std::{collections::BTreeMap, io, path::PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::Args;
 use primer_broker::commands::access::GetRights;
+use primer_diagnostic::Diagnostic;
 use primer_registry::{
     commands::{AddDevices, AddedDevices, UpdateDevice},
     status::DeviceSecret,
 };
 
 use super::Named;
-use crate::control::{self, Control, Target};
+use crate::{
+    control::{self, Control, Target},
+    report,
+};
 
 /// Number of devices in one command. The secrets of each command are printed before the next one.
 const BATCH: usize = 1_000;
 
 #[derive(Debug, Args)]
 struct Labels {
-    /// Group for ACL rules; may be repeated. Replaces the present groups, and "" removes them.
+    /// ACL group. Can be repeated. Replaces the current groups; use "" to remove them all.
     #[arg(long = "group", value_name = "NAME")]
     groups: Vec<String>,
-    /// Note about the device; may be repeated. NAME= removes the tag.
+    /// Tag to set on the device. Can be repeated. Use NAME= to remove a tag.
     #[arg(long = "tag", value_name = "NAME=VALUE")]
     tags: Vec<String>,
-    /// User name of the device, if it is not the identifier.
+    /// Username of the device, if different from its ID.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Give the device no secret: it proves its user name by a certificate, a password or a token.
+    /// Do not issue a secret. The device authenticates with a certificate, password or token instead.
     #[arg(long)]
     no_secret: bool,
 }
@@ -36,7 +40,8 @@ impl Labels {
     fn tags(&self) -> anyhow::Result<BTreeMap<String, Option<String>>> {
         let mut tags = BTreeMap::new();
         for tag in &self.tags {
-            let (name, value) = tag.split_once('=').with_context(|| format!("the tag {tag:?} is not NAME=VALUE"))?;
+            let (name, value) =
+                tag.split_once('=').with_context(|| format!("tag must have the form NAME=VALUE, got {tag:?}"))?;
             tags.insert(name.to_owned(), (!value.is_empty()).then(|| value.to_owned()));
         }
         Ok(tags)
@@ -50,10 +55,10 @@ impl Labels {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Add {
-    /// Client identifiers of the devices.
+    /// Device IDs (MQTT client IDs).
     #[arg(value_name = "ID", required_unless_present = "file")]
     ids: Vec<String>,
-    /// File with one identifier per line; - for standard input.
+    /// Read IDs from a file, one per line, or from standard input with `-`.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -67,7 +72,7 @@ impl Add {
         if let Some(path) = &self.file {
             let text =
                 if path.as_os_str() == "-" { io::read_to_string(io::stdin()) } else { std::fs::read_to_string(path) };
-            let text = text.with_context(|| format!("cannot read {}", path.display()))?;
+            let text = text.with_context(|| format!("failed to read {}", path.display()))?;
             self.ids.extend(text.lines().map(str::trim).filter(|id| !id.is_empty()).map(str::to_owned));
         }
         let mut request = AddDevices {
@@ -97,7 +102,7 @@ impl Add {
             control::print(&self.target, &AddedDevices { devices: added }, |_| String::new())?;
         }
         match result {
-            Err(error) if count > 0 => bail!("only the first {count} devices were added: {error:#}"),
+            Err(error) if count > 0 => Err(error.context(format!("only the first {count} devices were registered"))),
             result => result.and_then(|()| control.end()),
         }
     }
@@ -108,7 +113,7 @@ impl Add {
 pub(crate) struct Update {
     #[command(flatten)]
     labels: Labels,
-    /// Replace the secret, and print the new one.
+    /// Generate a new secret and print it.
     #[arg(long, conflicts_with = "no_secret")]
     new_secret: bool,
     #[command(flatten)]
@@ -127,7 +132,7 @@ impl Update {
         };
         control::show(target, &request, |changed| match changed.secret {
             Some(_) => line(changed),
-            None => format!("the device {id:?} is changed\n"),
+            None => format!("updated device {id:?}\n"),
         })
     }
 }
@@ -141,6 +146,9 @@ fn warn_without_rights(control: &mut Control, id: &str) {
     // A caller who may manage devices, and not users, gets no advice.
     let rights = control.call(&GetRights { user: Some(id.to_owned()), topic: None });
     if rights.is_ok_and(|rights| rights.may_do_nothing) {
-        eprintln!("primer: {id} may do nothing yet: `primer acl create` gives a right to its --user or its --group");
+        report::warning(
+            Diagnostic::new(format!("device {id:?} has no permissions yet"))
+                .with_hint("grant access with `primer acl create --user NAME readwrite TOPIC`, or use `--group`"),
+        );
     }
 }

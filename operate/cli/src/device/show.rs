@@ -15,7 +15,8 @@ pub(super) fn list(devices: &[DeviceRow]) -> String {
     if devices.is_empty() {
         return "no devices\n".to_owned();
     }
-    let columns = [("ID", Left), ("STATE", Left), ("FOR", Right), ("ADDRESS", Left), ("KIND", Left), ("GROUPS", Left)];
+    let columns =
+        [("ID", Left), ("STATE", Left), ("DURATION", Right), ("ADDRESS", Left), ("KIND", Left), ("GROUPS", Left)];
     let mut table = Table::new(&columns);
     for device in devices {
         let address = device.address.as_deref().unwrap_or("-");
@@ -28,10 +29,11 @@ pub(super) fn list(devices: &[DeviceRow]) -> String {
 pub(super) fn device(details: &DeviceDetails) -> String {
     let DeviceDetails { row, connects, refusals, messages, bytes, missing, products, twins } = details;
     let ago = |unix_ms: Option<u64>| unix_ms.map(|unix_ms| format!("{} ago", age(Some(unix_ms))));
-    let since = row.since.map(|since| format!(" for {} (number {})", age(Some(since)), row.number)).unwrap_or_default();
+    let since =
+        row.since.map(|since| format!(" for {} (connection #{})", age(Some(since)), row.number)).unwrap_or_default();
     let tags: Vec<String> = row.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let twins: Vec<&str> = twins.iter().map(|name| if name.is_empty() { "(classic)" } else { name }).collect();
-    let counts = format!("{connects} connects, {refusals} refusals, {messages} messages, {}", units::bytes(*bytes));
+    let counts = format!("{connects} connections, {refusals} rejected, {messages} messages, {}", units::bytes(*bytes));
     let lines = [
         ("device", Some(row.id.clone())),
         ("state", Some(format!("{}{since}", state(row)))),
@@ -41,13 +43,13 @@ pub(super) fn device(details: &DeviceDetails) -> String {
         ("node", row.node.clone()),
         ("MQTT", row.version.clone()),
         ("user", row.user.clone()),
-        ("kind", Some(format!("{}{}", kind(row), if row.has_secret { ", with a secret" } else { "" }))),
+        ("kind", Some(format!("{}{}", kind(row), if row.has_secret { ", has a secret" } else { "" }))),
         ("claim", row.claim.clone()),
         ("groups", Some(row.groups.join(", "))),
         ("tags", Some(tags.join(", "))),
         ("twins", Some(twins.join(", "))),
-        ("since start", Some(counts)),
-        ("no answer", Some(missing.join(", "))),
+        ("activity", Some(counts)),
+        ("unreachable", Some(missing.join(", "))),
     ];
     let all = lines.into_iter().chain(products.iter().map(|one| ("product", Some(product(one)))));
     let line = |(name, text): (&str, Option<String>)| {
@@ -82,7 +84,7 @@ const fn kind(device: &DeviceRow) -> &'static str {
 
 pub(super) fn claims(claims: &[ClaimRow]) -> String {
     let columns =
-        [("KEY", Left), ("NAMES", Left), ("USED", Right), ("ENDS IN", Right), ("APPROVE", Left), ("GROUPS", Left)];
+        [("KEY", Left), ("NAMES", Left), ("USED", Right), ("EXPIRES IN", Right), ("APPROVAL", Left), ("GROUPS", Left)];
     let mut table = Table::new(&columns);
     for ClaimRow { key, names, count, used, until, groups, approve, .. } in claims {
         let cells = [key, names, &format!("{used}/{count}"), &left(Some(*until)), approve, &groups.join(",")];
@@ -92,7 +94,7 @@ pub(super) fn claims(claims: &[ClaimRow]) -> String {
 }
 
 pub(crate) fn bans(bans: &[Ban]) -> String {
-    let mut table = Table::new(&[("KIND", Left), ("WHO", Left), ("ENDS IN", Right), ("REASON", Left)]);
+    let mut table = Table::new(&[("KIND", Left), ("SUBJECT", Left), ("EXPIRES IN", Right), ("REASON", Left)]);
     for ban in bans {
         let kind = match ban.kind {
             BanKind::ClientId => "client",
@@ -105,6 +107,6 @@ pub(crate) fn bans(bans: &[Ban]) -> String {
 }
 
 fn left(until_unix_ms: Option<u64>) -> String {
-    let left = |until: u64| until.checked_sub(now_unix_ms()).map_or_else(|| "ended".to_owned(), span);
+    let left = |until: u64| until.checked_sub(now_unix_ms()).map_or_else(|| "expired".to_owned(), span);
     until_unix_ms.map_or_else(|| "never".to_owned(), left)
 }

@@ -14,16 +14,16 @@ use crate::control::{self, text};
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Twin {
-    /// Name of a named shadow; by default the classic shadow.
+    /// Name of the shadow [default: the classic shadow].
     #[arg(long)]
     name: Option<String>,
-    /// Merge this JSON object into the desired state. null removes a key.
+    /// Merge this JSON object into the desired state. A null value removes its key.
     #[arg(long, value_name = "JSON", value_parser = parse)]
     desired: Option<Value>,
     /// Merge this JSON object into the reported state.
     #[arg(long, value_name = "JSON", value_parser = parse)]
     reported: Option<Value>,
-    /// Change the twin only if it has this version.
+    /// Only update the twin if its current version is N.
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
     /// Delete the twin.

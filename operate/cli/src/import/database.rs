@@ -10,15 +10,17 @@ use std::{
 use anyhow::Context;
 use primer_broker::storage;
 use primer_config::mosquitto::{BridgeSession, bridge_sessions};
+use primer_diagnostic::Diagnostic;
 use primer_dump::{Converted, Restore, Source};
 
 use crate::{
     data_dir::{budget_bytes, leave_to_owner},
     machine::ThisMachine,
+    report,
 };
 
 pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: bool) -> anyhow::Result<ExitCode> {
-    let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let bytes = std::fs::read(file).with_context(|| format!("failed to read {}", file.display()))?;
     let nothing_imported = || format!("nothing was imported from {}", file.display());
     let bridges = match config {
         Some(config) => bridge_sessions(config, &ThisMachine).with_context(nothing_imported)?,
@@ -28,15 +30,17 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
         bridges.iter().find(|session| session.matches(id, is_like_bridge)).map(|session| &*session.bridge)
     };
     let converted = primer_dump::convert_mosquitto(&bytes, bridge_of, env!("CARGO_PKG_VERSION"), SystemTime::now());
-    let Converted { dump, sessions, subscriptions, waiting, retained, outboxes, possible_bridges, mut omissions } =
+    let Converted { dump, sessions, subscriptions, waiting, retained, outboxes, possible_bridges, omissions } =
         converted.with_context(nothing_imported)?;
     // The configuration may be the wrong one, or may have changed.
-    omissions.extend(possible_bridges.iter().map(|client_id| {
-        format!(
-            "{client_id:?} was imported as a client's session. If it is one of mosquitto's own bridges, its messages \
-             will not be forwarded\nhint: import again into an empty directory, with the right --mosquitto-config"
-        )
-    }));
+    let doubts = possible_bridges.iter().map(|client_id| {
+        Diagnostic::new(format!(
+            "imported {client_id:?} as a client session; if it belongs to a mosquitto bridge, its messages will not \
+             be forwarded"
+        ))
+        .with_hint("import again into an empty directory with the correct `--mosquitto-config`")
+    });
+    let warnings: Vec<_> = omissions.into_iter().map(Diagnostic::new).chain(doubts).collect();
 
     let store = storage::Options { budget_bytes: budget_bytes(directory), ..storage::Options::default() };
     let what = Restore { directory: directory.to_owned(), store, merge, holds: false, redact: |_, _, _| None };
@@ -45,14 +49,14 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
     restored.with_context(nothing_imported)?;
 
     println!(
-        "imported {sessions} sessions with {subscriptions} subscriptions and {waiting} waiting messages, and \
-         {retained} retained messages"
+        "imported {sessions} sessions ({subscriptions} subscriptions, {waiting} queued messages) and {retained} \
+         retained messages"
     );
     for (bridge, count) in outboxes {
-        println!("imported {count} messages into the outbox of the bridge {bridge}");
+        println!("imported {count} messages into the outbox of bridge {bridge:?}");
     }
-    omissions.iter().for_each(|omission| eprintln!("warning: {omission}"));
-    Ok(super::exit_code(!omissions.is_empty()))
+    warnings.iter().cloned().for_each(report::warning);
+    Ok(super::exit_code(!warnings.is_empty()))
 }
 
 /// Returns the bridges of the first readable mosquitto.conf in the usual places. Docker's image has it in `../config`.

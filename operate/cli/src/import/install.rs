@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use primer_config::mosquitto::{self, FileCopy, Service};
+use primer_diagnostic::Diagnostic;
 
 use crate::{
     atomic_write::{SERVICE_MODE, place},
@@ -18,32 +19,33 @@ use crate::{
 pub(super) fn run(file: &Path, directory: &Path) -> anyhow::Result<ExitCode> {
     let group = fs::metadata(directory).ok().filter(fs::Metadata::is_dir).map(|there| there.gid());
     let Some(group) = group else {
-        bail!(
-            "{0}: no such directory. The Debian package creates it and the user `primer`. To create both: `useradd \
-             --system primer && install -d -m 0750 -g primer {0}`",
+        bail!(Diagnostic::new(format!("directory {} does not exist", directory.display())).with_hint(format!(
+            "install the Debian package, or run `useradd --system primer && install -d -m 0750 -g primer {}`",
             directory.display()
-        );
+        )));
     };
     let service = Service { configuration: directory.to_owned(), ..Service::default() };
     let imported = mosquitto::import_for(file, &ThisMachine, Some(&service))?;
     // All files are read before any file is written.
     let read = |copy: &FileCopy| {
         let bytes = fs::read(&copy.from);
-        let bytes = bytes.with_context(|| format!("cannot read {}; try sudo", copy.from.display()))?;
+        let bytes = bytes.with_context(|| {
+            Diagnostic::new(format!("failed to read {}", copy.from.display())).with_hint("try again with sudo")
+        })?;
         Ok((copy.to.clone(), bytes))
     };
     let mut files: Vec<(PathBuf, Vec<u8>)> = imported.copies.iter().map(read).collect::<anyhow::Result<_>>()?;
     let configuration = directory.join("primer.toml");
     files.push((configuration.clone(), imported.toml.clone().into_bytes()));
     for (path, bytes) in &files {
-        place(path, bytes, SERVICE_MODE, Some(group)).with_context(|| format!("cannot write {}", path.display()))?;
+        place(path, bytes, SERVICE_MODE, Some(group)).with_context(|| format!("failed to write {}", path.display()))?;
     }
     eprint!("{}", mosquitto::told(&imported.notes));
     println!("created {} from {}", configuration.display(), file.display());
     for FileCopy { from, to } in &imported.copies {
         println!("copied {1} to {0}; the broker reads only the copy", to.display(), from.display());
     }
-    println!("\nNext, as root:");
+    println!("\nNext, run these commands as root:");
     println!("  primer config check -c {}", configuration.display());
     println!("  systemctl disable --now mosquitto");
     if let Some(database) = &imported.database {

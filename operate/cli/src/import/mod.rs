@@ -8,52 +8,59 @@ use std::{fs::File, io::Write, path::PathBuf, process::ExitCode};
 use anyhow::{Context, bail};
 use clap::Args;
 use primer_config::mosquitto;
+use primer_diagnostic::Diagnostic;
 
 use crate::machine::ThisMachine;
 
 /// Options of `primer import`.
 #[derive(Debug, Args)]
 pub(crate) struct Import {
-    /// Path of a mosquitto.conf, whose included files are also read, or of a mosquitto.db. Exits with 3 if clients can
-    /// notice a difference from mosquitto.
+    /// A mosquitto.conf (included files are read too) or mosquitto.db. Exits with status 3 if the converted
+    /// configuration would change the behavior that clients see.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Output file for the primer.toml; must not exist [default: standard output]. Options that cannot be converted are
-    /// listed on stderr and in the file, with their lines.
+    /// Write the converted configuration to this file, which must not exist [default: standard output]. Unsupported
+    /// options are listed with their line numbers on standard error and in the file.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Install the result as DIR/primer.toml for the system service (primer.service), with copies of the password, ACL
-    /// and certificate files, readable by the group of DIR. Replaced files are kept as NAME.old [default DIR:
+    /// Install the result as DIR/primer.toml for the system service (primer.service), and copy the password, ACL and
+    /// certificate files there, readable by DIR's group. Existing files are renamed to NAME.old [default DIR:
     /// /etc/primer].
     #[arg(long, value_name = "DIR", num_args = 0..=1, require_equals = true, conflicts_with = "output")]
     #[arg(default_missing_value = "/etc/primer")]
     install: Option<PathBuf>,
-    /// Data directory for the sessions and messages of a mosquitto.db. Both brokers must be stopped.
+    /// Data directory to import a mosquitto.db into. Both brokers must be stopped.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["output", "install"])]
     data: Option<PathBuf>,
-    /// The mosquitto.conf that belongs to the mosquitto.db. It says which sessions are the outboxes of bridges
-    /// [default: the first one in the directory of FILE, its parent, ../config or /etc/mosquitto].
+    /// The mosquitto.conf used with the mosquitto.db, needed to identify bridge sessions [default: the first one found
+    /// in FILE's directory, its parent, ../config or /etc/mosquitto].
     #[arg(long, value_name = "FILE", requires = "data")]
     mosquitto_config: Option<PathBuf>,
-    /// Import into a data directory that is in use. Its sessions and retained messages of the same names are replaced,
-    /// with all that waits for them.
+    /// Import into a non-empty data directory. Existing sessions (including their queued messages) and retained
+    /// messages with the same names are replaced.
     #[arg(long, requires = "data")]
     merge: bool,
 }
 
 pub(crate) fn run(arguments: &Import) -> anyhow::Result<ExitCode> {
     if let Some(output) = arguments.output.as_ref().filter(|output| output.symlink_metadata().is_ok()) {
-        bail!("{}: it is there already, and is not replaced: move it away, or name another", output.display());
+        bail!(
+            Diagnostic::new(format!("{} already exists", output.display()))
+                .with_hint("move the file or choose another name")
+        );
     }
     let file = &arguments.file;
     if let Some(directory) = &arguments.data {
         return database::run(file, arguments.mosquitto_config.as_deref(), directory, arguments.merge);
     }
     if file.extension().is_some_and(|extension| extension == "db" || extension == "sqlite3") {
-        bail!("{}: a database goes into a data directory: add --data DIR", file.display());
+        bail!(
+            Diagnostic::new(format!("importing database {} requires a data directory", file.display()))
+                .with_hint("specify one with `--data DIR`")
+        );
     }
     if file.extension().is_some_and(|extension| extension == "toml") {
-        bail!("{}: is a TOML file; expected a mosquitto.conf", file.display());
+        bail!("expected a mosquitto.conf, but {} is a TOML file", file.display());
     }
     if let Some(directory) = &arguments.install {
         return install::run(file, directory);
@@ -63,8 +70,10 @@ pub(crate) fn run(arguments: &Import) -> anyhow::Result<ExitCode> {
     match &arguments.output {
         None => print!("{}", imported.toml),
         Some(output) => {
-            let mut file = File::create_new(output).with_context(|| format!("cannot create {}", output.display()))?;
-            file.write_all(imported.toml.as_bytes()).with_context(|| format!("{}", output.display()))?;
+            let mut file =
+                File::create_new(output).with_context(|| format!("failed to create {}", output.display()))?;
+            file.write_all(imported.toml.as_bytes())
+                .with_context(|| format!("failed to write {}", output.display()))?;
         }
     }
     Ok(exit_code(imported.differs()))

@@ -99,7 +99,9 @@ fn name_constraints(permitted: &[String], key: &KeyPair) -> anyhow::Result<Custo
     });
     let draft = draft.self_signed(key)?;
     let (_, parsed) = x509_parser::parse_x509_certificate(draft.der())?;
-    let extension = parsed.get_extension_unique(&OID_X509_EXT_NAME_CONSTRAINTS)?.context("no name constraints")?;
+    let extension = parsed
+        .get_extension_unique(&OID_X509_EXT_NAME_CONSTRAINTS)?
+        .context("generated CA certificate has no name constraints")?;
     Ok(CustomExtension::from_oid_content(NAME_CONSTRAINTS, extension.value.to_vec()))
 }
 

@@ -18,6 +18,7 @@ use primer::internal::{
 };
 use primer_broker::Options;
 use primer_config::{Flags, mosquitto::Service};
+use primer_diagnostic::Diagnostic;
 
 pub(crate) use self::site::share_authority;
 use self::{
@@ -25,7 +26,7 @@ use self::{
     site::{Logins, Site},
 };
 use crate::{
-    atomic_write, config, context::Contexts, control::Connection, data_dir, operator_socket::SERVICE_SOCKET,
+    atomic_write, config, context::Contexts, control::Connection, data_dir, operator_socket::SERVICE_SOCKET, report,
     system_service,
 };
 
@@ -38,28 +39,28 @@ const PRIVATE: u32 = 0o600;
 /// Options of `primer init`.
 #[derive(Debug, Args)]
 pub(crate) struct Init {
-    /// Directory for the configuration, the keys and the data; created if needed [default: the working directory].
+    /// Directory for the configuration, keys and data. Created if it does not exist [default: the current directory].
     directory: Option<PathBuf>,
-    /// Set up a further box of a site, with the line that `primer cluster invite` prints at a running box.
+    /// Join an existing cluster, using the invitation printed by `primer cluster invite` on one of its nodes.
     #[arg(long, value_name = "SECRET@HOST")]
     join: Option<String>,
-    /// Further name or address under which devices connect, such as one that the boxes share; repeatable. Those of the
-    /// first box are in the certificates of all boxes.
+    /// Additional hostname or IP address that devices connect to, such as a shared virtual address. Can be repeated.
+    /// Hosts specified for the first node are included in every node's certificate.
     #[arg(long, value_name = "NAME", value_parser = host)]
     host: Vec<String>,
-    /// Name of this box in its cluster [default: the name of the machine, with a suffix after --join].
+    /// Node name [default: the hostname, plus a random suffix with --join].
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Set up the system service, in /etc/primer and /var/lib/primer. Its former configuration is kept as
+    /// Set up the system service in /etc/primer and /var/lib/primer. The existing configuration is renamed to
     /// primer.toml.old.
     #[arg(long, conflicts_with = "directory")]
     install: bool,
-    /// Only replace the certificate of a stopped box, for new addresses.
+    /// Only reissue the certificate, for example after an address change. The broker must be stopped.
     #[arg(long, conflicts_with_all = ["join", "node"])]
     renew: bool,
-    /// With --renew: replace the authority of the site too. All devices then need the new ca.crt.
+    /// With --renew, also replace the cluster's CA. All devices will need the new ca.crt.
     #[arg(long, requires = "renew")]
-    new_authority: bool,
+    new_ca: bool,
 }
 
 /// Box that is being set up.
@@ -72,13 +73,13 @@ struct Setup<'i> {
 }
 
 pub(crate) fn run(init: &Init) -> anyhow::Result<()> {
-    init.join.as_deref().map(str::parse::<Invitation>).transpose().context("--join")?;
+    init.join.as_deref().map(str::parse::<Invitation>).transpose().context("invalid value for `--join`")?;
     let setup = Setup::of(init);
     setup.check_directory()?;
     let options = setup.options()?;
-    let data = options.data.as_ref().context("the configuration has no data directory")?.directory.clone();
+    let data = options.data.as_ref().context("no data directory is configured")?.directory.clone();
 
-    let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
+    let runtime = tokio::runtime::Runtime::new().context("failed to start async runtime")?;
     let outcome = runtime.block_on(async {
         let site = Site::open(options)?;
         let outcome = setup.carry_out(&site).await;
@@ -110,27 +111,37 @@ impl<'i> Setup<'i> {
     fn check_directory(&self) -> anyhow::Result<()> {
         if self.init.renew {
             let file = self.directory.join(config::FILE);
-            ensure!(file.exists(), "there is no {}: name the directory of the box, or add --install", file.display());
+            ensure!(
+                file.exists(),
+                Diagnostic::new(format!("{} not found", file.display()))
+                    .with_hint("specify the node's directory, or use `--install` for the system service")
+            );
             return Ok(());
         }
         let names =
             ["server.key", "server.crt", "ca.crt"].into_iter().chain((!self.init.install).then_some(config::FILE));
         if let Some(taken) = names.map(|name| self.directory.join(name)).find(|path| path.exists()) {
             let remedy = if self.init.install {
-                "the service is set up already. `sudo systemctl start primer` starts it"
+                "the service is already set up; start it with `sudo systemctl start primer`"
             } else {
-                "name another directory. --install sets up the system service"
+                "choose another directory, use `--install` to set up the system service"
             };
-            bail!("{} exists, and nothing was changed: {remedy}, and --renew replaces a certificate", taken.display());
+            bail!(
+                Diagnostic::new(format!("{} already exists; nothing was changed", taken.display()))
+                    .with_hint(format!("{remedy}, or use `--renew` to reissue the certificate"))
+            );
         }
         if system_service::is_installed() && !self.init.install && self.init.directory.is_none() {
-            bail!("Primer is a system service here: add --install to set that up, or name a directory such as `.`");
+            bail!(
+                Diagnostic::new("Primer is installed as a system service on this machine")
+                    .with_hint("use `--install` to set up the service, or specify a directory such as `.`")
+            );
         }
         if self.init.install {
             let is_ready = self.directory.is_dir() && self.data.is_dir() && rustix::process::geteuid().is_root();
-            ensure!(is_ready, "--install needs sudo, and the directories that the Debian package creates");
+            ensure!(is_ready, "`--install` requires root privileges and the directories created by the Debian package");
         }
-        fs::create_dir_all(&self.directory).with_context(|| format!("cannot create {}", self.directory.display()))
+        fs::create_dir_all(&self.directory).with_context(|| format!("failed to create {}", self.directory.display()))
     }
 
     /// Returns the options with which `primer serve` is going to open the data directory and the cluster.
@@ -151,14 +162,14 @@ impl<'i> Setup<'i> {
         }
         let authority = self.authority(site).await?;
         let hosts = self.hosts(&authority);
-        let server = authority.sign(&self.name, &hosts).context("cannot make the certificate")?;
+        let server = authority.sign(&self.name, &hosts).context("failed to generate certificate")?;
 
         self.write("ca.crt", PUBLIC, &authority.own.certificate)?;
         self.write("server.crt", PUBLIC, &server.certificate)?;
         self.write("server.key", if self.init.install { atomic_write::SERVICE_MODE } else { PRIVATE }, &server.key)?;
         if self.init.renew {
-            println!("The new certificate is for {}. Start the broker again.", hosts.join(", "));
-            println!("The dashboard answers under a new name once that is in http.hosts.");
+            println!("Issued a new certificate for {}. Start the broker to use it.", hosts.join(", "));
+            println!("To reach the dashboard under a new hostname, add it to `http.hosts`.");
             return Ok(());
         }
         let mode = if self.init.install { atomic_write::SERVICE_MODE } else { PUBLIC };
@@ -166,15 +177,22 @@ impl<'i> Setup<'i> {
         // The users come last, because a failure after that would lose their passwords.
         let logins = if self.init.join.is_none() { site.close().await? } else { None };
         self.print_next_steps(hosts.first().unwrap_or(&self.name), logins.as_ref())?;
-        let needed = if logins.is_some() { "no options" } else { "only -u and -P" };
+        let needed = if logins.is_some() { "no connection options" } else { "only -u and -P" };
         match self.save_context(logins) {
-            Ok(name) => println!("\nThe context {name:?} is saved: `primer pub` and `primer sub` need {needed}."),
-            Err(error) => println!("\nNo context is saved for `primer pub` and `primer sub`: {error:#}"),
+            Ok(name) => println!("\nSaved context {name:?}, so `primer pub` and `primer sub` need {needed}."),
+            Err(error) => report::warning(
+                report::diagnose(&error).context("failed to save a context for `primer pub` and `primer sub`"),
+            ),
         }
         if !site.is_closed().await? {
-            eprintln!(
-                "primer: the cluster does not require logins and rules, and this box admits only the users of \
-                 `primer user create`. `primer user require on` and `primer acl require on` close all boxes"
+            report::warning(
+                Diagnostic::new(
+                    "this node requires authentication, but the cluster does not enforce both authentication and ACLs",
+                )
+                .with_hint(
+                    "add users with `primer user create NAME`; to secure all nodes, run `primer user require on` and \
+                     `primer acl require on`",
+                ),
             );
         }
         Ok(())
@@ -188,13 +206,16 @@ impl<'i> Setup<'i> {
 
     /// Returns the authority of the site, which is created if needed.
     async fn authority(&self, site: &Site) -> anyhow::Result<Authority> {
-        if !self.init.new_authority
+        if !self.init.new_ca
             && let Some(known) = site.authority()?
         {
             return Ok(known);
         }
         if self.init.join.is_some() || self.init.renew || site.has_users().await? {
-            eprintln!("primer: the site has a new certificate authority: devices with TLS need the ca.crt of this box");
+            report::warning(
+                Diagnostic::new("created a new CA for the cluster")
+                    .with_hint("copy this node's ca.crt to all devices that use TLS"),
+            );
         }
         let authority = Authority::new(&self.name, self.init.host.clone(), &own_hosts())?;
         site.set_authority(&authority).await?;
@@ -204,7 +225,10 @@ impl<'i> Setup<'i> {
     /// Returns the names and addresses for the certificate, and warns of those that it cannot have.
     fn hosts(&self, authority: &Authority) -> Vec<String> {
         if own_ips().is_empty() {
-            eprintln!("primer: this machine has no network address yet: run `primer init --renew` once it has one");
+            report::warning(
+                Diagnostic::new("this machine has no network address yet")
+                    .with_hint("run `primer init --renew` once it has one"),
+            );
         }
         let mut hosts = Vec::new();
         for host in [self.init.host.clone(), own_hosts(), authority.shared_hosts.clone()].concat() {
@@ -214,10 +238,12 @@ impl<'i> Setup<'i> {
             if authority.vouches_for(&host) {
                 hosts.push(host);
             } else if self.init.host.contains(&host) || host.parse::<IpAddr>().is_ok() {
-                eprintln!(
-                    "primer: the certificate is not valid for {host}, because the site's authority vouches only for \
-                     {}. See `primer init --renew --new-authority`",
-                    authority.permitted.join(", ")
+                report::warning(
+                    Diagnostic::new(format!(
+                        "certificate is not valid for {host} because the CA is restricted to {}",
+                        authority.permitted.join(", ")
+                    ))
+                    .with_hint("to replace the CA, run `primer init --renew --new-ca`"),
                 );
             }
         }
@@ -242,7 +268,7 @@ impl<'i> Setup<'i> {
         let path = self.directory.join(name);
         let group = self.init.install.then_some(fs::metadata(&self.directory)?.gid());
         atomic_write::place(&path, text.as_bytes(), mode, group)
-            .with_context(|| format!("cannot write {}", path.display()))
+            .with_context(|| format!("failed to write {}", path.display()))
     }
 
     fn print_next_steps(&self, host: &str, logins: Option<&Logins>) -> anyhow::Result<()> {
@@ -253,28 +279,32 @@ impl<'i> Setup<'i> {
             Some(_) => format!("primer serve -c {}", quoted(&directory.join(config::FILE))),
             None => "primer serve".to_owned(),
         };
-        println!("The files of the box {} are in {}.\n", self.name, directory.display());
+        println!("Initialized node {:?} in {}.\n", self.name, directory.display());
         println!("Start the broker:\n  {start}\n");
         let Some(Logins { admin, device }) = logins else {
-            println!("Devices connect to {host} with the logins of the site. For TLS they need this ca.crt.");
-            println!("The site has users already, so none was created. This makes one that may do everything:");
-            println!("  {sudo}primer user create NAME --rights admin");
+            println!(
+                "Devices can connect to {host} with their existing credentials. For TLS, they need this node's ca.crt."
+            );
+            println!("No users were created, because some already exist. To add an administrator, run:");
+            println!("  {sudo}primer user create NAME --permissions admin");
             return Ok(());
         };
         let cafile = quoted(&self.directory.join("ca.crt"));
-        println!("Keep this text: the passwords are not shown again.\n");
-        println!("The user `device` may use all topics. Devices use port 1883, or TLS with a copy of ca.crt:");
+        println!("Save the passwords below. They will not be shown again.\n");
+        println!("User \"device\" can access all topics. Connect on port 1883, or over TLS with a copy of ca.crt:");
         println!(
             "  {sudo}mosquitto_pub -h {host} -p 8883 --cafile {cafile} -u device -P {device} -q 1 -t hello -m world\n"
         );
-        println!("The user `admin` may do everything. A browser warns about the dashboard until you import ca.crt:");
+        println!(
+            "User \"admin\" has full access. Import ca.crt into your browser to avoid a warning on the dashboard:"
+        );
         let site = if host.contains(':') { &format!("[{host}]") } else { host };
-        println!("  https://{site}:18083 as admin, with the password {admin}\n");
-        println!("Commands on this machine need no password. To limit a device to its own topics, give it a user:");
-        println!("  {sudo}primer user create boiler --rights sensor    # devices/boiler/#");
-        println!("  {sudo}primer user create plug --rights tasmota --topic tasmota_A1B2C3");
-        println!("There are also sets for shelly, esphome and zigbee2mqtt.\n");
-        println!("For a second box, run this here, and the line that it prints there:");
+        println!("  https://{site}:18083 (user admin, password {admin})\n");
+        println!("Local commands need no password. To restrict a device to its own topics, create a user for it:");
+        println!("  {sudo}primer user create boiler --permissions sensor    # devices/boiler/#");
+        println!("  {sudo}primer user create plug --permissions tasmota --topic tasmota_A1B2C3");
+        println!("Presets are also available for shelly, esphome and zigbee2mqtt.\n");
+        println!("To add a node, run this command here, then run the command it prints on the new machine:");
         println!("  {sudo}primer cluster invite");
         Ok(())
     }
@@ -295,7 +325,7 @@ fn host(text: &str) -> Result<String, &'static str> {
     let is_label =
         |label: &str| !label.is_empty() && label.chars().all(|one| one.is_ascii_alphanumeric() || one == '-');
     let is_valid = text.split('.').all(is_label) || text.parse::<IpAddr>().is_ok();
-    is_valid.then(|| text.to_lowercase()).ok_or("give a host name or an IP address, without a port")
+    is_valid.then(|| text.to_lowercase()).ok_or("must be a hostname or IP address without a port")
 }
 
 /// Quotes a path for a shell.

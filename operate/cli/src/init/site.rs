@@ -15,6 +15,7 @@ use primer_broker::{
         cluster::{Create, Join},
     },
 };
+use primer_diagnostic::Diagnostic;
 use tokio::time::{Instant, sleep};
 
 use super::certificates::Authority;
@@ -38,7 +39,10 @@ impl Site {
     pub(super) fn open(options: Options) -> anyhow::Result<Self> {
         let guard = Guard::load(AccessOptions::default())?;
         let broker = Broker::start(Options { listeners: Vec::new(), ..options }, guard.clone(), guard);
-        broker.map(Self).context("`primer init` needs the data directory to itself, so the broker has to be stopped")
+        broker.map(Self).with_context(|| {
+            Diagnostic::new("failed to open the data directory")
+                .with_hint("stop the broker before running `primer init`")
+        })
     }
 
     /// Joins a cluster, and waits for its tables.
@@ -49,11 +53,19 @@ impl Site {
             // An earlier attempt may have come this far.
             let known: Invitation = self.call(Create {}).await?.join.parse()?;
             let is_same = known.secret.reveal() == line.parse::<Invitation>()?.secret.reveal();
-            ensure!(is_same, "the data directory belongs to another cluster: name an empty directory");
+            ensure!(
+                is_same,
+                Diagnostic::new("the data directory belongs to a different cluster")
+                    .with_hint("use an empty directory")
+            );
         }
         let end = Instant::now() + JOIN_TIMEOUT;
         while !self.0.console().has_accounts() {
-            ensure!(Instant::now() < end, "the users of the cluster have not arrived: check the link, and try again");
+            ensure!(
+                Instant::now() < end,
+                Diagnostic::new("timed out waiting for the cluster's user accounts")
+                    .with_hint("check the network connection and try again")
+            );
             sleep(Duration::from_millis(50)).await;
         }
         Ok(())
@@ -85,7 +97,7 @@ impl Site {
 
     pub(super) fn authority(&self) -> anyhow::Result<Option<Authority>> {
         let stored = self.0.node().shared_table(AUTHORITY_TABLE).get(AUTHORITY_KEY);
-        stored.map(|json| serde_json::from_slice(&json)).transpose().context("the stored authority is damaged")
+        stored.map(|json| serde_json::from_slice(&json)).transpose().context("stored CA is corrupt")
     }
 
     pub(super) async fn set_authority(&self, authority: &Authority) -> anyhow::Result<()> {
@@ -99,13 +111,13 @@ impl Site {
     }
 
     /// Creates a user, and returns the password.
-    async fn add_user(&self, name: &str, rights: Preset) -> anyhow::Result<String> {
-        let password = Secret::generate().context("cannot get random bytes for a password")?.reveal().to_owned();
+    async fn add_user(&self, name: &str, permissions: Preset) -> anyhow::Result<String> {
+        let password = Secret::generate().context("failed to generate a random password")?.reveal().to_owned();
         let user = CreateUser {
             name: name.to_owned(),
             password: Some(password.clone()),
             password_hash: None,
-            rights: Some(rights),
+            permissions: Some(permissions),
             topic: None,
         };
         self.call(user).await?;

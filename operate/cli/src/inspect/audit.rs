@@ -12,6 +12,7 @@ use serde_json::json;
 
 use crate::{
     control::{Control, Target, print},
+    report,
     table::{Align, Table, plain},
 };
 
@@ -22,16 +23,16 @@ const PAGE: usize = 500;
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Audit {
-    /// Show only the entries of this kind.
+    /// Only show entries of this kind.
     #[arg(long, value_parser = ["change", "sign_in", "refusal"])]
     kind: Option<String>,
-    /// Show only the entries of this user or API key.
+    /// Only show entries for this user or API key.
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
-    /// Show one node in place of the whole cluster.
+    /// Only include this node instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Number of entries, from the newest.
+    /// Number of most recent entries to show.
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 50)]
     limit: usize,
     #[command(flatten)]
@@ -60,7 +61,7 @@ pub(crate) fn run(audit: &Audit) -> anyhow::Result<ExitCode> {
     }
     print(&audit.target, &json!({"entries": entries, "missing": missing}), |_| text(&entries))?;
     for node in &missing {
-        eprintln!("primer: no answer from {}, so its sign-ins and refusals are missing", plain(node));
+        report::warning(format!("no response from node {node:?}; its sign-ins and denied requests are not shown"));
     }
     control.end()?;
     Ok(ExitCode::SUCCESS)
@@ -68,7 +69,7 @@ pub(crate) fn run(audit: &Audit) -> anyhow::Result<ExitCode> {
 
 /// Returns a table with the newest entry at its end.
 fn text(entries: &[AuditEntry]) -> String {
-    let mut table = Table::new(&["TIME", "NODE", "KIND", "WHO", "FROM", "WHAT"].map(|title| (title, Align::Left)));
+    let mut table = Table::new(&["TIME", "NODE", "KIND", "USER", "ADDRESS", "EVENT"].map(|title| (title, Align::Left)));
     for AuditEntry { unix_ms, kind, node, user, client, from, what, count } in entries.iter().rev() {
         let time = jiff::Timestamp::from_second((unix_ms / 1_000).cast_signed()).unwrap_or_default();
         let kind = json!(kind).as_str().unwrap_or_default().to_owned();

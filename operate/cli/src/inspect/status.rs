@@ -31,7 +31,7 @@ pub(crate) fn run(target: &Target) -> anyhow::Result<ExitCode> {
     });
     control::print(target, &status, |_| {
         let verdict =
-            if is_well { "All is well.\n".to_owned() } else { all.alarms.iter().map(top_pages::alarm).collect() };
+            if is_well { "No active alarms.\n".to_owned() } else { all.alarms.iter().map(top_pages::alarm).collect() };
         let mut parts = vec![verdict, top_pages::summary(&all)];
         parts.extend(Some(top_pages::disks(&all)).filter(|lines| !lines.is_empty()));
         parts.extend((!all.queues.is_empty()).then(|| top_pages::queues(&all)));

@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     control::{Control, Target, print},
+    report,
     table::plain,
 };
 
@@ -42,22 +43,22 @@ const LINES_MAX: usize = 200;
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Top {
-    /// First page.
+    /// Page to show first.
     #[arg(value_enum, default_value = "clients")]
     page: Page,
-    /// Order of the clients.
+    /// Sort order for clients.
     #[arg(long, value_parser = SORTS, default_value = "in")]
     sort: String,
-    /// Show only the clients, flows and queues with the text in their names.
+    /// Only show clients, flows and queues whose name contains this string.
     #[arg(long, value_name = "TEXT")]
     filter: Option<String>,
-    /// Show one node in place of the whole cluster.
+    /// Only include this node instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Maximum number of rows, 1 to 1000.
+    /// Maximum number of rows (1 to 1000).
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 100)]
     limit: u16,
-    /// Print the page and exit. The default with --json, and without a terminal.
+    /// Print the page once and exit. Implied by --json, or if the output is not a terminal.
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -129,7 +130,9 @@ impl Screen<'_> {
                 if is_interrupt || matches!((&self.mode, key.code), (Mode::Table, KeyCode::Char('q'))) {
                     return Ok(());
                 }
-                self.mode = self.press(key.code).unwrap_or_else(|error| Mode::Notice(plain(&error.to_string())));
+                self.mode = self
+                    .press(key.code)
+                    .unwrap_or_else(|error| Mode::Notice(plain(&report::inline(report::diagnose(&error)))));
             }
             self.refresh()?;
         }
@@ -184,8 +187,8 @@ impl Screen<'_> {
             (Mode::Table, KeyCode::Char('k'), Some(client)) => Mode::Confirm(client),
             (Mode::Table, KeyCode::Char('t'), Some(client)) => Mode::Trace(Tracer::new(&client, None), VecDeque::new()),
             (Mode::Table, KeyCode::Enter, Some(client)) => {
-                let answer = self.control.call(&AskWhy { client: client.clone(), topic: None })?;
-                Mode::Notice(why::text(&client, None, &answer))
+                let answer = self.control.call(&AskWhy { client: client.clone(), topic: None, publish: None })?;
+                Mode::Notice(why::text(None, &answer))
             }
             (Mode::Table, key, _) => {
                 self.navigate(key);
@@ -246,11 +249,11 @@ impl Screen<'_> {
         match &self.mode {
             Mode::Table => format!(
                 "1 clients  2 flows  3 queues  4 rules  5 store  p {pause}  q quit\n\
-                 Down select  Enter why  t trace  k disconnect  s sort: {sort}  / filter {filter}"
+                 Down select  Enter details  t trace  k disconnect  s sort: {sort}  / filter {filter}"
             ),
             Mode::Filter => format!("Filter: {filter}_"),
             Mode::Confirm(client) => format!("Disconnect {}? y/n", plain(client)),
-            Mode::Notice(_) | Mode::Trace(..) => "Any key returns".to_owned(),
+            Mode::Notice(_) | Mode::Trace(..) => "Press any key to go back".to_owned(),
         }
     }
 }

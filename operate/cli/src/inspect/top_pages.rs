@@ -38,12 +38,12 @@ pub(super) fn summary(all: &Overview) -> String {
     let [connected, away, waiting, dropped] = [all.connected, all.away, all.waiting, all.dropped].map(count);
     let scope = match (all.nodes.len(), all.missing.is_empty()) {
         (..=1, true) => String::new(),
-        (nodes, true) => format!(" at {nodes} nodes"),
-        (_, false) => format!("; no answer from {}", plain(&all.missing.join(", "))),
+        (nodes, true) => format!(" on {nodes} nodes"),
+        (_, false) => format!("; no response from {}", plain(&all.missing.join(", "))),
     };
     format!(
-        "{}, up {}, {connected} connected, {away} away{scope}\n\
-         in {}/s, out {}/s, {waiting} waiting, {dropped} dropped or refused\n",
+        "{}, up {}, {connected} connected, {away} offline{scope}\n\
+         in {}/s, out {}/s, {waiting} queued, {dropped} dropped or rejected\n",
         plain(&all.node),
         span(all.uptime_ms),
         rate(all.in_rate),
@@ -52,9 +52,9 @@ pub(super) fn summary(all: &Overview) -> String {
 }
 
 pub(super) fn alarm(alarm: &Finding) -> String {
-    let arrow = if alarm.advice.is_empty() { "" } else { " -> " };
-    let at = if alarm.nodes.is_empty() { String::new() } else { format!(" (at {})", alarm.nodes.join(", ")) };
-    plain(&format!("! {}{at}{arrow}{}", alarm.text, alarm.advice)) + "\n"
+    let hint = if alarm.hint.is_empty() { String::new() } else { format!(" (hint: {})", alarm.hint) };
+    let at = if alarm.nodes.is_empty() { String::new() } else { format!(" (on {})", alarm.nodes.join(", ")) };
+    plain(&format!("! {}{at}{hint}", alarm.text)) + "\n"
 }
 
 fn rate(rate: f64) -> String {
@@ -76,10 +76,10 @@ fn table<const N: usize>(header: &'static str, rows: impl Iterator<Item = [Strin
 
 pub(crate) fn clients(all: &Overview) -> String {
     let rows = all.clients.iter().map(|row| {
-        let from = row.from.map_or_else(|| "away".to_owned(), |from| from.ip().to_string());
+        let from = row.from.map_or_else(|| "offline".to_owned(), |from| from.ip().to_string());
         [
             crate::table::cut(&row.id, 32),
-            if all.nodes.len() > 1 { format!("{from} at {}", row.node) } else { from },
+            if all.nodes.len() > 1 { format!("{from} on {}", row.node) } else { from },
             rate(row.in_rate),
             rate(row.out_rate),
             bytes(row.byte_rate as u64),
@@ -90,7 +90,7 @@ pub(crate) fn clients(all: &Overview) -> String {
             time(row.heard_ms_ago),
         ]
     });
-    table("<CLIENT <FROM IN/s OUT/s BYTES/s WAIT OLDEST UNACKED DROPS/s HEARD", rows)
+    table("<CLIENT <ADDRESS IN/s OUT/s BYTES/s QUEUED OLDEST UNACKED DROPS/s IDLE", rows)
 }
 
 fn flows<'f>(flows: impl Iterator<Item = &'f Flow>) -> String {
@@ -104,10 +104,10 @@ fn flows<'f>(flows: impl Iterator<Item = &'f Flow>) -> String {
             bytes(flow.byte_rate as u64),
             flow.publishers.join(", "),
             flow.topic.clone(),
-            if to.is_empty() { "nobody".to_owned() } else { to.join(", ") },
+            if to.is_empty() { "none".to_owned() } else { to.join(", ") },
         ]
     });
-    table("MSG/s BYTES/s <FROM <TOPIC <TO", rows)
+    table("MSG/s BYTES/s <PUBLISHERS <TOPIC <SUBSCRIBERS", rows)
 }
 
 pub(super) fn queues(all: &Overview) -> String {
@@ -129,14 +129,14 @@ pub(super) fn queues(all: &Overview) -> String {
 fn rules(stats: &StatusByRule) -> String {
     let rows = stats.rules.iter().map(|(id, rule)| {
         [
-            format!("{id}{}", if rule.is_resting { " (resting)" } else { "" }),
+            format!("{id}{}", if rule.is_resting { " (suspended)" } else { "" }),
             count(rule.waiting.unwrap_or(0)),
             count(rule.stats.calls),
             count(rule.stats.outputs),
             count(rule.stats.dead),
         ]
     });
-    table("<RULE WAIT CALLS OUTPUTS DEAD", rows)
+    table("<RULE QUEUED CALLS OUTPUTS DEAD", rows)
 }
 
 /// Returns a line for each disk that is filling up.
@@ -146,18 +146,18 @@ pub(super) fn disks(all: &Overview) -> String {
         let full_in_ms = store.full_in_ms?;
         let used = format!("{} of {}", bytes(store.file_bytes), bytes(store.limit_bytes));
         let outlook = if full_in_ms < 1_000 {
-            "is full: the store keeps the rest free for its own work".to_owned()
+            "full (the remaining space is reserved for the store's own use)".to_owned()
         } else {
-            format!("lasts {} at the rate of the last minutes", time(Some(full_in_ms)))
+            format!("full in {} at the current rate", time(Some(full_in_ms)))
         };
-        Some(format!("The disk of {} has {used} in use, and {outlook}.\n", plain(&node.name)))
+        Some(format!("Disk on {}: {used} used, {outlook}\n", plain(&node.name)))
     };
     all.nodes.iter().filter_map(line).collect()
 }
 
 fn store(all: &Overview) -> String {
     if all.store.is_none() {
-        return "Messages are in memory only: `primer serve --data DIR` stores them\n".to_owned();
+        return "Messages are kept in memory only. Run `primer serve --data DIR` to store them on disk.\n".to_owned();
     }
     let row = |node: &NodeShare| {
         let store = node.store.as_ref()?;
@@ -175,7 +175,7 @@ fn store(all: &Overview) -> String {
             time(store.full_in_ms),
         ])
     };
-    let header = "<NODE WRITTEN/s PAYLOAD/s COMMITS/s TODAY BUDGET LIVE FILES LIMIT LASTS";
+    let header = "<NODE WRITTEN/s PAYLOAD/s COMMITS/s TODAY BUDGET LIVE FILES LIMIT FULL-IN";
     let status = table(header, all.nodes.iter().filter_map(row));
     format!("{status}\n{}", flows(all.flows.iter().filter(|flow| flow.is_stored)))
 }

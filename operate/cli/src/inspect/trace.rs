@@ -22,9 +22,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Trace {
-    /// Client identifier. The client may connect later.
+    /// Client ID. The client does not have to be connected yet.
     client: String,
-    /// Duration: seconds, or 500ms, 5m.
+    /// How long to trace, such as 30s or 5m.
     #[arg(long = "for", value_name = "TIME", value_parser = units::time, default_value = "10m")]
     duration: Duration,
     #[command(flatten)]
@@ -60,10 +60,10 @@ impl Tracer {
             remark(format!("     tracing {}", self.client));
         }
         if left_out > 0 {
-            remark(format!("     {left_out} lines left out"));
+            remark(format!("     {left_out} lines skipped"));
         }
         if !similar.is_empty() && similar != self.similar {
-            remark(format!("     nobody has published to the topic yet, but to {similar:?}"));
+            remark(format!("     no messages on this topic yet; similar topics: {similar:?}"));
             self.similar = similar;
         }
         Ok(lines)

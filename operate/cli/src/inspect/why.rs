@@ -19,14 +19,17 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Why {
-    /// Client identifier.
+    /// Client ID or user name.
     client: String,
-    /// Topic of the missing message.
+    /// Topic that the client should receive.
     topic: Option<String>,
-    /// Then follow the messages of the topic from their publishers to the client.
+    /// Check that the client can publish the topic, instead of receiving it.
     #[arg(long, requires = "topic")]
+    publish: bool,
+    /// After the checks, trace messages on the topic from their publishers to the client.
+    #[arg(long, requires = "topic", conflicts_with = "publish")]
     follow: bool,
-    /// Duration of --follow: seconds, or 500ms, 5m.
+    /// How long to follow, such as 30s or 5m.
     #[arg(long = "for", value_name = "TIME", value_parser = units::time, default_value = "10m")]
     duration: Duration,
     #[command(flatten)]
@@ -36,34 +39,35 @@ pub(crate) struct Why {
 pub(crate) fn run(why: &Why) -> anyhow::Result<ExitCode> {
     let mut control = Control::open(&why.target)?;
     let topic = why.topic.as_deref();
-    let answer = control.call(&AskWhy { client: why.client.clone(), topic: why.topic.clone() })?;
-    print(&why.target, &answer, |_| text(&why.client, topic, &answer))?;
+    let answer =
+        control.call(&AskWhy { client: why.client.clone(), topic: why.topic.clone(), publish: Some(why.publish) })?;
+    print(&why.target, &answer, |_| text(topic, &answer))?;
     if why.follow {
-        Tracer::new(&why.client, topic).print(&mut control, &why.target, why.duration)?;
+        Tracer::new(&answer.client, topic).print(&mut control, &why.target, why.duration)?;
     }
     control.end()?;
-    Ok(if answer.arrives { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if answer.is_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-pub(crate) fn text(client: &str, topic: Option<&str>, why: &model::Why) -> String {
-    let what = topic.unwrap_or("messages");
+pub(crate) fn text(topic: Option<&str>, why: &model::Why) -> String {
+    let subject = format!("{}{}", why.client, topic.map(|topic| format!(" on {topic}")).unwrap_or_default());
     let sentence = match why.steps.iter().max_by_key(|step| step.severity).map(|step| (step.severity, &step.text)) {
-        Some((Severity::Fault, text)) => format!("{client} does not get {what}: {text}"),
-        Some((Severity::Warning, text)) => format!("{client} can miss {what}: {text}"),
-        _ => format!("{client} would get {what}"),
+        Some((Severity::Fault, text)) => format!("{subject}: {text}"),
+        Some((Severity::Warning, _)) => format!("{subject}: no errors found, but see the notes below"),
+        _ => format!("{subject}: no problems found"),
     };
     let mut lines = vec![sentence, String::new()];
     for step in &why.steps {
         let mark = match step.severity {
             Severity::Fine => "ok",
             Severity::Warning => "note",
-            Severity::Fault => "STOP",
+            Severity::Fault => "FAIL",
         };
         lines.push(format!("  {mark:4}  {}", step.text));
-        lines.extend((!step.advice.is_empty()).then(|| format!("        -> {}", step.advice)));
+        lines.extend((!step.hint.is_empty()).then(|| format!("        hint: {}", step.hint)));
     }
     if !why.missing.is_empty() {
-        lines.push(format!("  note  no answer from {}", why.missing.join(", ")));
+        lines.push(format!("  note  no response from {}", why.missing.join(", ")));
     }
     if !why.drops.is_empty() || !why.incidents.is_empty() {
         lines.push(String::new());

@@ -21,49 +21,49 @@ use crate::{
 /// Commands of `primer log`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
-    /// List the logs.
+    /// List logs.
     #[command(disable_help_flag = true)]
     Ls(Target),
-    /// Show a log with its replicas and groups.
+    /// Show a log's details, replicas and consumer groups.
     Show(One),
     /// Create a log.
     Create(Define),
-    /// Change the given settings of a log. For a log in the configuration, the next start undoes that.
+    /// Update a log's settings. A log defined in the configuration file reverts on the next restart.
     Update(Define),
-    /// Append records, and print their offsets.
+    /// Append records and print their offsets.
     Append(records::Append),
-    /// Print records up to the end of the log; with --json, one object on each line.
+    /// Print records up to the end of the log. With --json, print one object per line.
     Read(records::Read),
-    /// Print records, and wait for more.
+    /// Print records as they are appended.
     Follow(records::Read),
-    /// Print the last record of each topic.
+    /// Print the latest record for each topic.
     Last(records::Last),
-    /// Remove the oldest records.
+    /// Delete the oldest records.
     Trim(Destructive<Trim>),
     /// Manage consumer groups.
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Delete a log with its records.
+    /// Delete a log and all its records.
     Rm(Destructive<One>),
-    /// Continue a log whose replicas are all gone for good.
+    /// Resume a log after all its replicas have been permanently lost.
     ForceClose(ForceClose),
 }
 
 /// Commands of `primer log group`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// List the consumer groups of a log with their lag.
+    /// List a log's consumer groups and their lag.
     Ls(One),
-    /// Move the position of a group, or create the group.
+    /// Set a consumer group's offset, creating the group if necessary.
     Reset(Reset),
-    /// Delete a group with its position.
+    /// Delete a consumer group and its offset.
     Rm(Destructive<GroupRm>),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct One {
-    /// Name of the log.
+    /// Log name.
     name: String,
     #[command(flatten)]
     target: Target,
@@ -72,7 +72,7 @@ pub(crate) struct One {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Define {
-    /// Name of the log.
+    /// Log name.
     name: String,
     #[command(flatten)]
     settings: settings::Given<LogDefinition>,
@@ -83,9 +83,9 @@ pub(crate) struct Define {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Trim {
-    /// Name of the log.
+    /// Log name.
     name: String,
-    /// First record to keep: an offset, a time, an age such as 1h, or `latest` to keep none.
+    /// First record to keep: an offset, a timestamp, an age such as 1h, or `latest` to delete all records.
     #[arg(long, value_name = "START")]
     before: String,
     #[command(flatten)]
@@ -95,20 +95,20 @@ pub(crate) struct Trim {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Reset {
-    /// Name of the log.
+    /// Log name.
     name: String,
-    /// Name of the group.
+    /// Consumer group name.
     group: String,
     /// Topic filter of the group, if it has one.
     #[arg(short, long, value_name = "FILTER")]
     topic: Option<String>,
-    /// Next record: earliest, latest, an offset, a time, or an age such as 1h.
+    /// Next record to deliver: `earliest`, `latest`, an offset, a timestamp, or an age such as 1h.
     #[arg(long, value_name = "START")]
     to: String,
-    /// From now on, the group gets the records of each key one after another.
+    /// Deliver records with the same key one at a time, in order.
     #[arg(long)]
     by_key: bool,
-    /// From now on, the group gets each record at most once.
+    /// Deliver each record at most once.
     #[arg(long)]
     at_most_once: bool,
     #[command(flatten)]
@@ -118,9 +118,9 @@ pub(crate) struct Reset {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct GroupRm {
-    /// Name of the log.
+    /// Log name.
     name: String,
-    /// Name of the group.
+    /// Consumer group name.
     group: String,
     /// Topic filter of the group, if it has one.
     #[arg(short, long, value_name = "FILTER")]
@@ -132,9 +132,9 @@ pub(crate) struct GroupRm {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct ForceClose {
-    /// Name of the log.
+    /// Log name.
     name: String,
-    /// Accept the loss of the records that only the missing replicas have.
+    /// Confirm that records stored only on the missing replicas will be lost.
     #[arg(long, required = true)]
     accept_loss: bool,
     #[command(flatten)]
@@ -162,7 +162,7 @@ pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
         LogCommand::Last(last) => last.run(),
         LogCommand::Trim(asking) => {
             let Trim { name, before, target } =
-                asking.confirm(|one| format!("Delete the records of the log {:?} before {}?", one.name, one.before))?;
+                asking.confirm(|one| format!("Delete all records in log {:?} before {}?", one.name, one.before))?;
             control::show(&target, &TrimLog { name, before: LogPosition::Text(before) }, show::log)
         }
         LogCommand::Group(GroupCommand::Reset(Reset { name, group, topic, to, by_key, at_most_once, target })) => {
@@ -171,14 +171,14 @@ pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
         }
         LogCommand::Group(GroupCommand::Rm(asking)) => {
             let GroupRm { name, group, topic, target } =
-                asking.confirm(|one| format!("Delete the group {:?} with its position?", one.group))?;
+                asking.confirm(|one| format!("Delete consumer group {:?} and its offset?", one.group))?;
             control::show(&target, &RemoveGroup { name, group, topic }, show::groups)
         }
         LogCommand::Rm(asking) => {
             let One { name, target } =
-                asking.confirm(|one| format!("Delete the log {:?} with its records?", one.name))?;
+                asking.confirm(|one| format!("Delete log {:?} and all its records?", one.name))?;
             control::show(&target, &DeleteLog { name }, |log| {
-                format!("the log {:?} is gone, with {} records\n", log.name, log.messages)
+                format!("deleted log {:?} ({} records)\n", log.name, log.messages)
             })
         }
         LogCommand::ForceClose(ForceClose { name, accept_loss, target }) => {

@@ -7,11 +7,13 @@ use clap::Args;
 use primer::internal::log::commands::{
     AppendRecords, LogPosition, LogRecord, LogRecords, ReadLastRecords, ReadRecords,
 };
+use primer_diagnostic::Diagnostic;
 use primer_dump::CsvExport;
 
 use super::show;
 use crate::{
     control::{self, Control, Target},
+    report,
     table::plain,
 };
 
@@ -24,24 +26,24 @@ const PAGE: usize = 1_000;
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Append {
-    /// Name of the log.
+    /// Log name.
     name: String,
-    /// Payloads. Without any, each line of standard input is a record.
+    /// Payloads to append. If omitted, each line of standard input becomes a record.
     #[arg(value_name = "PAYLOAD", allow_negative_numbers = true)]
     payloads: Vec<String>,
-    /// One payload, as for `primer pub`.
+    /// Payload to append, as in `primer pub`.
     #[arg(short, long, conflicts_with = "payloads")]
     message: Option<String>,
-    /// Topic that readers see [default: $log/NAME].
+    /// Topic of the records [default: $log/NAME].
     #[arg(short, long)]
     topic: Option<String>,
-    /// Name under which repeated records are stored once.
+    /// Producer name, used to deduplicate retried records.
     #[arg(long, requires = "seq")]
     producer: Option<String>,
-    /// Number of the producer's first record.
+    /// Sequence number of the first record.
     #[arg(long, requires = "producer", value_name = "N")]
     seq: Option<u64>,
-    /// Any text that is new whenever the producer counts from the start again.
+    /// Producer epoch. Use a new value whenever the sequence numbers restart.
     #[arg(long, requires = "producer", value_name = "TEXT")]
     epoch: Option<String>,
     #[command(flatten)]
@@ -51,8 +53,8 @@ pub(crate) struct Append {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Read {
-    /// First record: earliest, latest, an offset, a time in UTC such as 2026-12-01, or an age such as 1h. `last` begins
-    /// with the last record of each topic [default: earliest; for `follow`, latest].
+    /// Where to start: `earliest`, `latest`, an offset, a UTC timestamp such as 2026-12-01, or an age such as 1h.
+    /// `last` starts with the latest record for each topic [default: earliest for `read`, latest for `follow`].
     #[arg(long, value_name = "START")]
     from: Option<String>,
     /// Stop before this record.
@@ -66,18 +68,18 @@ pub(crate) struct Read {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Last {
-    /// Name of the log.
+    /// Log name.
     name: String,
-    /// Only the records whose topics match this filter.
+    /// Only print records whose topic matches this filter.
     #[arg(short, long, value_name = "FILTER")]
     topic: Option<String>,
     /// Stop after this many records.
     #[arg(short = 'n', long = "count", value_name = "N")]
     max: Option<usize>,
-    /// Print only the payloads, as they are, each on a line.
+    /// Print only the raw payloads, one per line.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
-    /// Print CSV, with a column for each field of the JSON payloads. `follow` takes the columns from the first records.
+    /// Print CSV with one column per JSON payload field. `follow` infers the columns from the first records.
     #[arg(long, conflicts_with_all = ["json", "raw"])]
     csv: bool,
     #[command(flatten)]
@@ -141,10 +143,14 @@ impl Append {
 
 impl Read {
     pub(super) fn run(&self, follows: bool) -> anyhow::Result<()> {
-        anyhow::ensure!(!follows || self.to.is_none(), "`follow` has no end: use `read` with --to");
+        anyhow::ensure!(
+            !follows || self.to.is_none(),
+            Diagnostic::new("`--to` cannot be used with `follow`")
+                .with_hint("use `primer log read` to read a fixed range")
+        );
         let from = self.from.as_deref().unwrap_or(if follows { "latest" } else { "earliest" });
         let has_last = from == "last";
-        anyhow::ensure!(!has_last || self.to.is_none(), "--from last shows the present state: leave out --to");
+        anyhow::ensure!(!has_last || self.to.is_none(), "`--to` cannot be used with `--from last`");
         let from = if has_last { "latest" } else { from };
         let to = self.to.clone().map(LogPosition::Text);
         let between = (follows || !has_last).then(|| (LogPosition::Text(from.to_owned()), to));
@@ -269,10 +275,10 @@ impl Last {
             control::write(&out)
         })?;
         if pages.hidden > 0 {
-            eprintln!(
-                "primer: {} records are not shown, because the ACL does not let you read their topics",
+            report::note(format!(
+                "{} records are hidden because you do not have read access to their topics",
                 pages.hidden
-            );
+            ));
         }
         pages.control.end()
     }
@@ -304,8 +310,10 @@ fn row(csv: &CsvExport, record: &LogRecord) -> anyhow::Result<Vec<u8>> {
 
 fn tell_gap(skipped: Option<u64>) {
     match skipped {
-        Some(0) => eprintln!("primer: the offsets jump where the log has gone on after the loss of a disk"),
-        Some(count) => eprintln!("primer: {count} records are missing: removed, damaged, or at a node out of reach"),
+        Some(0) => report::note("offsets skip ahead here because the log resumed after a disk was lost"),
+        Some(count) => {
+            report::warning(format!("skipped {count} records that are deleted, corrupt or on an unreachable node"));
+        }
         None => {}
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn time(unix_ms: u64) -> String {
 pub(crate) fn nodes(list: &[ReplicaInfo]) -> String {
     let node = |one: &ReplicaInfo| match (plain(&one.node), one.missing) {
         (name, _) if !one.is_up => format!("{name} (down)"),
-        (name, Some(count @ 1..)) => format!("{name} (lacks {})", units::count(count)),
+        (name, Some(count @ 1..)) => format!("{name} ({} behind)", units::count(count)),
         (name, _) => name,
     };
     list.iter().map(node).collect::<Vec<_>>().join(", ")
@@ -53,7 +53,7 @@ pub(super) fn list(target: &Target) -> anyhow::Result<()> {
 
 fn log_table(AllLogs { logs }: &AllLogs) -> String {
     if logs.is_empty() {
-        return "there are no logs: `primer log create NAME --bind FILTER` makes one\n".to_owned();
+        return "no logs found; create one with `primer log create NAME --bind FILTER`\n".to_owned();
     }
     let mut table = Table::new(&[
         ("LOG", Left),
@@ -83,14 +83,14 @@ pub(super) fn log(log: &LogInfo) -> String {
         Some(units::bytes(log.definition.max_bytes)),
         log.definition.max_messages.map(|count| format!("{} records", units::count(count))),
     ];
-    let dead_letters = format!("{} in the queue $dead/$log/{name}", units::count(log.dead_letters));
+    let dead_letters = format!("{} in queue $dead/$log/{name}", units::count(log.dead_letters));
     let lines = [
         ("log", format!("{name}, {}", state(log))),
-        ("records", format!("{} in {}", units::count(log.messages), units::bytes(log.bytes))),
+        ("records", format!("{} ({})", units::count(log.messages), units::bytes(log.bytes))),
         ("offsets", format!("first {}, next {}", log.first_offset, log.next_offset)),
         ("oldest", log.first_unix_ms.map(time).unwrap_or_default()),
         ("newest", log.last_unix_ms.map(time).unwrap_or_default()),
-        ("keeps", limits.into_iter().flatten().collect::<Vec<_>>().join(", ")),
+        ("retention", limits.into_iter().flatten().collect::<Vec<_>>().join(", ")),
         ("bound to", plain(&log.definition.bind.join(" "))),
         ("dead", if log.dead_letters > 0 { dead_letters } else { String::new() }),
         ("replicas", nodes(&log.replicas)),
@@ -105,7 +105,7 @@ pub(super) fn groups(log: &LogInfo) -> String {
     for group in &log.groups {
         let mode = if group.at_most_once { "at most once" } else { "at least once" };
         let order = if group.by_key { ", by key" } else { "" };
-        let topics = group.topic.as_ref().map(|filter| format!(", of {}", plain(filter))).unwrap_or_default();
+        let topics = group.topic.as_ref().map(|filter| format!(", filter {}", plain(filter))).unwrap_or_default();
         table.row(vec![
             plain(&group.name),
             group.offset.to_string(),
@@ -118,12 +118,12 @@ pub(super) fn groups(log: &LogInfo) -> String {
 }
 
 fn state(log: &LogInfo) -> String {
-    let mut parts = vec![if log.is_blocked || !log.is_current { "out of reach" } else { "open" }.to_owned()];
+    let mut parts = vec![if log.is_blocked || !log.is_current { "unreachable" } else { "open" }.to_owned()];
     let whole = log.replicas.iter().filter(|one| one.is_up && one.missing == Some(0)).count();
     // A broker without a cluster cannot have a second copy.
     let is_alone = log.replicas.first().is_some_and(|head| head.node == "this node");
     if whole < log.definition.copies as usize && !is_alone {
-        parts.push(format!("{whole} of {} copies", log.definition.copies));
+        parts.push(format!("{whole} of {} replicas", log.definition.copies));
     }
     if log.outbox_bytes > 0 {
         parts.push(format!("{} in the outbox", units::bytes(log.outbox_bytes)));

@@ -11,16 +11,16 @@ use anyhow::{Context, anyhow, bail};
 
 /// Returns the beginning of error messages about a file.
 pub(super) fn at(path: &Path) -> String {
-    format!("the password file {}", path.display())
+    format!("password file {}", path.display())
 }
 
 /// Reads the text of a file.
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
-    let bytes = fs::read(path).with_context(|| at(path))?;
+    let bytes = fs::read(path).with_context(|| format!("failed to read {}", at(path)))?;
     String::from_utf8(bytes).map_err(|error| {
         let good = error.as_bytes().get(..error.utf8_error().valid_up_to()).unwrap_or_default();
         let line = 1 + good.iter().filter(|byte| **byte == b'\n').count();
-        anyhow!("{}: line {line}: it is not UTF-8", at(path))
+        anyhow!("{}: line {line}: invalid UTF-8", at(path))
     })
 }
 
@@ -29,7 +29,7 @@ pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     // A link is kept, and its target replaced.
     let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let before = match fs::metadata(path) {
-        Ok(before) if !before.is_file() => bail!("{}: it is no file", at(path)),
+        Ok(before) if !before.is_file() => bail!("{} is not a regular file", at(path)),
         Ok(before) => Some(before),
         Err(_) => None,
     };
@@ -50,7 +50,7 @@ pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     written.with_context(|| {
         // The file may not exist.
         let _ = fs::remove_file(&part);
-        format!("cannot replace {}", at(path))
+        format!("failed to replace {}", at(path))
     })
 }
 
@@ -60,10 +60,10 @@ fn folder(path: &Path) -> &Path {
 
 /// Creates a file in the same directory that nobody else can read.
 fn create_beside(path: &Path) -> anyhow::Result<(PathBuf, File)> {
-    let name = path.file_name().with_context(|| format!("{}: has no file name", at(path)))?;
+    let name = path.file_name().with_context(|| format!("path of {} has no file name", at(path)))?;
     let part = folder(path).join(format!(".{}.{}.part", name.to_string_lossy(), std::process::id()));
     // A leftover of a killed process with the same number.
     let _ = fs::remove_file(&part);
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
-    Ok((part, file.with_context(|| format!("{}: cannot create a file in its directory", at(path)))?))
+    Ok((part, file.with_context(|| format!("failed to create a temporary file next to {}", at(path)))?))
 }

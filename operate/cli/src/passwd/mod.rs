@@ -1,4 +1,4 @@
-//! Hashes of passwords, and `primer user --file`, which edits a password file.
+//! Hashes of passwords, and the `--file` option of `primer user`, which edits a password file.
 
 mod file;
 pub(crate) mod prompt;
@@ -11,9 +11,10 @@ use primer_access::{
     limits::{ITERATIONS, ITERATIONS_MAX},
     passwords::{self, Hash, HashError, Kind},
 };
+use primer_diagnostic::Diagnostic;
 
 /// Hint printed after a change.
-const RELOAD: &str = "if the broker is running, apply this change with `primer reload`";
+const RELOAD: &str = "hint: if the broker is running, apply this change with `primer reload`";
 
 /// Maximum length of a password in bytes: MQTT has two bytes for the length.
 const PASSWORD_BYTES_MAX: usize = 65_535;
@@ -21,21 +22,21 @@ const PASSWORD_BYTES_MAX: usize = 65_535;
 /// Hash function for passwords.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Function {
-    /// Argon2id with 19 MiB and two passes.
+    /// Argon2id with 19 MiB of memory and two iterations.
     Argon2id,
     /// PBKDF2 with HMAC-SHA-512, for mosquitto 1.6 and later.
     Sha512Pbkdf2,
-    /// A single SHA-512, for mosquitto before 1.6. Insecure: weak against offline attacks.
+    /// Single-round SHA-512, for mosquitto before 1.6. Vulnerable to offline attacks.
     Sha512,
 }
 
 /// Options for the hash of a password.
 #[derive(Debug, Args)]
 pub(crate) struct Hashing {
-    /// Hash function.
+    /// Password hashing algorithm.
     #[arg(long, value_name = "NAME", value_enum, default_value_t = Function::Argon2id)]
     hash_function: Function,
-    /// Iterations of sha512-pbkdf2 [default: 210000].
+    /// Number of iterations for sha512-pbkdf2 [default: 210000].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(ITERATIONS_MAX)))]
     iterations: Option<u32>,
 }
@@ -46,15 +47,15 @@ impl Hashing {
         let kind = self.kind()?;
         let password = prompt::password()?;
         let length = password.len();
-        ensure!(length > 0, "the password is empty");
-        ensure!(length <= PASSWORD_BYTES_MAX, "the password has {length} bytes; the maximum is {PASSWORD_BYTES_MAX}");
+        ensure!(length > 0, "password must not be empty");
+        ensure!(length <= PASSWORD_BYTES_MAX, "password must be at most {PASSWORD_BYTES_MAX} bytes, got {length}");
         hash(kind, &password)
     }
 
     fn kind(&self) -> anyhow::Result<Kind> {
         Ok(match (self.hash_function, self.iterations) {
             (Function::Sha512Pbkdf2, iterations) => Kind::Pbkdf2 { iterations: iterations.unwrap_or(ITERATIONS) },
-            (_, Some(_)) => bail!("--iterations is for --hash-function sha512-pbkdf2"),
+            (_, Some(_)) => bail!("`--iterations` requires `--hash-function sha512-pbkdf2`"),
             (Function::Argon2id, None) => Kind::DEFAULT,
             (Function::Sha512, None) => Kind::Sha512,
         })
@@ -72,15 +73,18 @@ pub(crate) fn names(path: &Path) -> anyhow::Result<Vec<String>> {
 pub(crate) fn create(path: &Path, user: &str, hashing: &Hashing) -> anyhow::Result<()> {
     ensure!(
         passwords::is_name(user),
-        "`{}` is no user name for a password file: no colon, no control character, no # or blank at the start, no \
-         blank at the end",
-        user.escape_default()
+        "invalid username {user:?}: must not be empty, contain colons or control characters, start with \"#\", or \
+         start or end with a space"
     );
     let before = if path.exists() { file::read(path)? } else { String::new() };
     let is_known = passwords::remove(&before, user).with_context(|| file::at(path))?.is_some();
-    ensure!(!is_known, "{} has the user `{user}` already: `primer user passwd` changes the password", path.display());
+    ensure!(
+        !is_known,
+        Diagnostic::new(format!("user {user:?} already exists in {}", path.display()))
+            .with_hint(format!("to change the password, run `primer user passwd {user} --file {}`", path.display()))
+    );
     let after = passwords::set(&before, user, &hashing.ask()?).with_context(|| file::at(path))?;
-    save(path, &after, &format!("the user {user} is created"))
+    save(path, &after, &format!("created user {user:?}"))
 }
 
 /// Changes the password of a user in a file.
@@ -89,12 +93,12 @@ pub(crate) fn change(path: &Path, user: &str, hashing: &Hashing) -> anyhow::Resu
     // Errors in the file are reported before the program asks for a password.
     without(&before, user, path)?;
     let after = passwords::set(&before, user, &hashing.ask()?).with_context(|| file::at(path))?;
-    save(path, &after, "the password is changed")
+    save(path, &after, "changed password")
 }
 
 /// Removes a user from a file.
 pub(crate) fn remove(path: &Path, user: &str) -> anyhow::Result<()> {
-    save(path, &without(&file::read(path)?, user, path)?, &format!("the user {user} is deleted"))
+    save(path, &without(&file::read(path)?, user, path)?, &format!("deleted user {user:?}"))
 }
 
 /// Replaces the plain passwords in a file with their hashes.
@@ -114,7 +118,7 @@ pub(crate) fn hash_plain(path: &Path, hashing: &Hashing) -> anyhow::Result<()> {
 /// Returns the text of a file without one of its users.
 fn without(text: &str, user: &str, path: &Path) -> anyhow::Result<String> {
     let rest = passwords::remove(text, user).with_context(|| file::at(path))?;
-    rest.with_context(|| format!("no user `{user}` in {}", path.display()))
+    rest.with_context(|| format!("user {user:?} not found in {}", path.display()))
 }
 
 fn save(path: &Path, text: &str, done: &str) -> anyhow::Result<()> {
@@ -125,6 +129,6 @@ fn save(path: &Path, text: &str, done: &str) -> anyhow::Result<()> {
 
 pub(crate) fn hash(kind: Kind, password: &[u8]) -> anyhow::Result<Hash> {
     let mut salt = vec![0; kind.salt_bytes()];
-    getrandom::fill(&mut salt).map_err(|_| anyhow::anyhow!("cannot get random bytes for a salt"))?;
+    getrandom::fill(&mut salt).map_err(|_| anyhow::anyhow!("failed to generate a random salt"))?;
     Ok(Hash::new(kind, password, &salt)?)
 }

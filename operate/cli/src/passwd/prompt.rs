@@ -20,7 +20,7 @@ pub(crate) fn password() -> anyhow::Result<Vec<u8>> {
     }
     let first = unseen("Password: ")?;
     if first != unseen("Repeat password: ")? {
-        bail!("the passwords do not match");
+        bail!("passwords do not match");
     }
     Ok(first)
 }
@@ -28,7 +28,7 @@ pub(crate) fn password() -> anyhow::Result<Vec<u8>> {
 /// Returns the first line, without its line end.
 fn first_line(input: &mut impl BufRead) -> anyhow::Result<Vec<u8>> {
     let mut line = Vec::new();
-    input.read_until(b'\n', &mut line).context("cannot read standard input")?;
+    input.read_until(b'\n', &mut line).context("failed to read standard input")?;
     if line.is_empty() {
         bail!("no password on standard input: expected one line");
     }
@@ -47,10 +47,10 @@ struct Unseen(Termios);
 
 impl Unseen {
     fn begin() -> anyhow::Result<Self> {
-        let before = tcgetattr(io::stdin()).context("the terminal")?;
+        let before = tcgetattr(io::stdin()).context("failed to read terminal settings")?;
         let mut now = before.clone();
         now.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
-        tcsetattr(io::stdin(), OptionalActions::Flush, &now).context("the terminal")?;
+        tcsetattr(io::stdin(), OptionalActions::Flush, &now).context("failed to disable terminal echo")?;
         Ok(Self(before))
     }
 }
@@ -65,7 +65,7 @@ impl Drop for Unseen {
 
 fn unseen(prompt: &str) -> anyhow::Result<Vec<u8>> {
     eprint!("{prompt}");
-    io::stderr().flush().context("the terminal")?;
+    io::stderr().flush().context("failed to write password prompt")?;
     let _unseen = Unseen::begin()?;
     typed(io::stdin().lock().bytes())
 }
@@ -74,7 +74,7 @@ fn unseen(prompt: &str) -> anyhow::Result<Vec<u8>> {
 fn typed(keys: impl Iterator<Item = io::Result<u8>>) -> anyhow::Result<Vec<u8>> {
     let mut line = Vec::new();
     for key in keys {
-        match key.context("the terminal")? {
+        match key.context("failed to read password")? {
             b'\n' | b'\r' => return Ok(line),
             INTERRUPT | END => bail!("interrupted; nothing was changed"),
             KILL_LINE => line.clear(),
@@ -85,7 +85,7 @@ fn typed(keys: impl Iterator<Item = io::Result<u8>>) -> anyhow::Result<Vec<u8>> 
             byte => line.push(byte),
         }
     }
-    bail!("the terminal is gone; nothing was changed")
+    bail!("terminal closed; nothing was changed")
 }
 
 #[cfg(test)]
@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(type_in("\n").unwrap(), b"");
         assert!(type_in("sec\x03ret\n").unwrap_err().contains("interrupted"));
         assert!(type_in("sec\x04").unwrap_err().contains("interrupted"));
-        assert!(type_in("secret").unwrap_err().contains("gone"));
+        assert!(type_in("secret").unwrap_err().contains("terminal closed"));
     }
 
     #[test]

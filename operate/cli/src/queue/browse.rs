@@ -13,6 +13,7 @@ use primer::{
 use super::Named;
 use crate::{
     control::{Control, Target, print},
+    report,
     table::{Align, Table, plain, terminal_width},
     units,
 };
@@ -29,26 +30,26 @@ const PAYLOAD_SHOWN: usize = 512;
 pub(crate) struct BrowseArgs {
     #[command(flatten)]
     named: Named,
-    /// Maximum number of messages.
+    /// Maximum number of messages to show.
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 20,
         value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     count: usize,
-    /// First message: `oldest`, `newest` (continues with older messages), or a position.
+    /// Where to start: `oldest`, `newest` (lists in reverse order), or a position.
     #[arg(long, value_name = "WHERE", default_value = "oldest", value_parser = from)]
     from: BrowseFrom,
-    /// Show only messages whose topic matches this filter.
+    /// Only show messages whose topic matches this filter.
     #[arg(short, long, value_name = "FILTER")]
     topic: Option<String>,
-    /// Show only messages of at most this age: seconds, or 30s, 5m, 2h.
+    /// Only show messages newer than this age, such as 30s, 5m or 2h.
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     since: Option<Duration>,
-    /// Show only messages of at least this age.
+    /// Only show messages older than this age.
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     until: Option<Duration>,
-    /// Show only messages with this header, and with this value if given.
+    /// Only show messages that have this header, optionally with this value.
     #[arg(long, value_name = "NAME[=VALUE]")]
     header: Option<String>,
-    /// Print complete messages, with up to 64 KiB of each payload, instead of a table.
+    /// Print full messages (up to 64 KiB of each payload) instead of a table.
     #[arg(long)]
     full: bool,
     #[command(flatten)]
@@ -60,7 +61,7 @@ fn from(text: &str) -> Result<BrowseFrom, &'static str> {
         ("oldest", _) => Ok(BrowseFrom::Oldest),
         ("newest", _) => Ok(BrowseFrom::Newest),
         (_, Ok(position)) => Ok(BrowseFrom::Position(Position(position))),
-        _ => Err("write oldest, newest, or a position, which is a whole number"),
+        _ => Err("must be `oldest`, `newest` or a numeric position"),
     }
 }
 
@@ -93,17 +94,14 @@ pub(super) fn run(look: &BrowseArgs) -> anyhow::Result<ExitCode> {
     }
     control.end()?;
     if all.is_partial {
-        eprintln!("primer: no holder of the queue answers, so these are only the messages of this node");
+        report::warning("no replica of the queue is reachable; showing only the messages on this node");
     }
     if all.messages.is_empty() {
-        eprintln!("primer: nothing of the kind is in the queue {:?}", all.name);
+        report::note(format!("no matching messages in queue {:?}", all.name));
     }
     print(&look.target, &all, |all| people(&all.messages, look.full))?;
     if all.unreadable > 0 && !look.target.json {
-        eprintln!(
-            "primer: {} messages could not be read: their records are damaged, or the disk fails",
-            all.unreadable
-        );
+        report::warning(format!("failed to read {} messages due to corrupt records or a disk error", all.unreadable));
     }
     Ok(if all.messages.is_empty() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
@@ -140,7 +138,7 @@ fn people(messages: &[QueuedMessage], full: bool) -> String {
 fn state(message: &QueuedMessage) -> String {
     match (&message.dead, message.due_unix_ms) {
         (Some(dead), _) => dead.reason.clone(),
-        (None, Some(due)) => format!("waits {}", units::span(due.saturating_sub(units::now_unix_ms()))),
+        (None, Some(due)) => format!("due in {}", units::span(due.saturating_sub(units::now_unix_ms()))),
         (None, None) => message.state.clone(),
     }
 }
@@ -148,7 +146,7 @@ fn state(message: &QueuedMessage) -> String {
 /// Returns the payload for one line of the table.
 fn payload(message: &QueuedMessage) -> String {
     let Some(shown) = &message.text else {
-        return format!("({}, no text)", units::bytes(message.bytes));
+        return format!("({}, binary)", units::bytes(message.bytes));
     };
     let more = if (shown.len() as u64) < message.bytes { "…" } else { "" };
     format!("{}{more}", plain(shown))
@@ -173,7 +171,10 @@ fn whole(message: &QueuedMessage) -> String {
         value.iter().for_each(|value| line(name, plain(value)));
     }
     if let Some(DeadLetterOrigin { queue, group, reason, deliveries, .. }) = &message.dead {
-        line("dead", format!("{reason} in group {:?} of {:?}, delivered {deliveries}x", plain(group), plain(queue)));
+        line(
+            "dead",
+            format!("{reason} in group {:?} of queue {:?}, delivered {deliveries}x", plain(group), plain(queue)),
+        );
     }
     for [name, value] in &message.headers {
         line(&format!("header {}", plain(name)), plain(value));

@@ -22,7 +22,7 @@ use crate::{
         client::{Arrived, Client},
         write,
     },
-    units,
+    report, units,
 };
 
 /// Receive maximum with `--nack`, when the client holds all messages until the end. Below the usual window of brokers.
@@ -34,23 +34,23 @@ const NACKED_MAX: u64 = 500;
 pub(crate) struct Get {
     #[command(flatten)]
     named: Named,
-    /// Maximum number of messages.
+    /// Maximum number of messages to consume.
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// Name of the consumer group, which is created if missing. Each group gets every message.
+    /// Consumer group, created if it does not exist. Each group receives every message.
     #[arg(short, long, default_value = "default")]
     group: String,
-    /// Maximum time to wait for each message: seconds, or 500ms, 5m.
+    /// How long to wait for each message, such as 500ms or 5m (plain numbers are seconds).
     #[arg(short, long, value_name = "TIME", value_parser = units::time, default_value = "1")]
     wait: Duration,
     /// Acknowledge the printed messages, which removes them from the queue for this group (default).
     #[arg(long, conflicts_with_all = ["nack", "reject"])]
     ack: bool,
-    /// Return the printed messages to the queue, which delivers them again.
+    /// Return the printed messages to the queue for redelivery.
     #[arg(long, conflicts_with = "reject")]
     nack: bool,
-    /// Reject the printed messages, which moves them to the dead letters.
+    /// Reject the printed messages, which moves them to the dead-letter queue.
     #[arg(long)]
     reject: bool,
     /// Print the topic and headers before each payload.
@@ -80,10 +80,7 @@ impl Get {
 
 pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
     if get.nack && get.count > NACKED_MAX {
-        bail!(
-            "-n {}: the maximum with --nack is {NACKED_MAX}, because the client holds all messages until the end",
-            get.count
-        );
+        bail!("`--count` must be at most {NACKED_MAX} with `--nack`, got {}", get.count);
     }
     // A message that was returned at once would come again, so `--nack` holds them all.
     let window = if get.nack { u16::try_from(get.count)? } else { 1 };
@@ -117,7 +114,7 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
     answer(&mut client, get, &mut held)?;
     client.disconnect()?;
     if got == 0 {
-        eprintln!("primer: no message came within {}", units::span(units::millis(get.wait)));
+        report::note(format!("no message received within {}", units::span(units::millis(get.wait))));
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)

@@ -27,58 +27,58 @@ const DEAD: &str = "$dead/";
 /// Commands of `primer queue`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Queue {
-    /// List all queues with their messages, size, consumers and dead letters.
+    /// List queues with their message count, size, consumers and dead letters.
     #[command(disable_help_flag = true)]
     Ls(Target),
-    /// Show the definition, groups and counters of a queue.
+    /// Show a queue's settings, consumer groups and counters.
     Show(Show),
-    /// Create a queue. Succeeds if the queue exists with the same definition.
+    /// Create a queue. Succeeds if the queue already exists with the same settings.
     ///
-    /// A setting that is not given has the value of the closest pattern in the configuration, or else its default.
+    /// Omitted settings are taken from the closest matching pattern in the configuration, or from the defaults.
     Create(Create),
-    /// Change the given settings of a queue. Its messages stay.
+    /// Update a queue's settings. Existing messages are kept.
     Update(Create),
     /// Delete a queue and its messages. Its dead letters are kept.
     Rm(Destructive<One>),
-    /// Put messages into a queue: texts, a file, or lines. Reads standard input by default.
+    /// Add messages to a queue from arguments, a file or standard input (the default).
     Put(put::Put),
-    /// Take messages out of a queue and print them. The exit code is 1 if no message arrives.
+    /// Consume messages from a queue and print them. Exits with status 1 if no message arrives.
     Get(get::Get),
-    /// Show the messages of a queue without taking them out.
+    /// Show the messages in a queue without consuming them.
     Browse(browse::BrowseArgs),
-    /// Delete all messages of a queue, except those that a consumer holds.
+    /// Delete all messages in a queue, except those leased to a consumer.
     Purge(Destructive<One>),
-    /// Move messages to another queue, except those that a consumer holds. By default, dead letters return to their
-    /// original queue.
+    /// Move messages to another queue, except those leased to a consumer. By default, dead letters are moved back to
+    /// their original queue.
     Move(Move),
-    /// Stop deliveries of a queue until `resume`, also across restarts. The queue still accepts messages.
+    /// Pause delivery from a queue until it is resumed, even across restarts. The queue still accepts messages.
     Pause(One),
-    /// Resume deliveries of a queue.
+    /// Resume delivery from a paused queue.
     Resume(One),
     /// Manage consumer groups.
     #[command(subcommand)]
     Group(GroupCommand),
-    /// Show the totals of all queues.
+    /// Show totals across all queues.
     Stats(NodeScope),
 }
 
 /// Commands of `primer queue group`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// List the consumer groups of a queue.
+    /// List a queue's consumer groups.
     Ls(One),
-    /// Delete a group and end its subscriptions. Messages that no other group needs are deleted, unless this is the
-    /// last group.
+    /// Delete a consumer group and cancel its subscriptions. Messages that no other group needs are deleted, unless
+    /// this is the last group.
     Rm(Destructive<GroupRm>),
 }
 
 /// Queue that a command applies to.
 #[derive(Debug, Args)]
 struct Named {
-    /// Name of the queue.
+    /// Queue name.
     #[arg(value_name = "QUEUE")]
     name: String,
-    /// Use the dead letters of the queue, `$dead/QUEUE`, instead of the queue itself.
+    /// Use the dead-letter queue, `$dead/QUEUE`, instead of the queue itself.
     #[arg(short, long)]
     dead: bool,
 }
@@ -103,7 +103,7 @@ pub(crate) struct One {
 pub(crate) struct Show {
     #[command(flatten)]
     named: Named,
-    /// Show the counters of one node, in place of those of the whole cluster.
+    /// Show counters for this node only instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
@@ -126,11 +126,12 @@ pub(crate) struct Create {
 pub(crate) struct Move {
     #[command(flatten)]
     named: Named,
-    /// Name of the target queue; required, except for dead letters.
+    /// Destination queue. Required unless moving dead letters.
     #[arg(value_name = "TO")]
     to: Option<String>,
-    /// Maximum number of messages to move; all if not given.
-    #[arg(short = 'n', long = "count", value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    /// Maximum number of messages to move [default: all].
+    #[arg(short = 'n', long = "count", value_name = "N")]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     max: Option<usize>,
     #[command(flatten)]
     target: Target,
@@ -141,7 +142,7 @@ pub(crate) struct Move {
 pub(crate) struct GroupRm {
     #[command(flatten)]
     named: Named,
-    /// Name of the group.
+    /// Consumer group name.
     group: String,
     #[command(flatten)]
     target: Target,
@@ -157,31 +158,29 @@ pub(crate) fn run(queue: Queue) -> anyhow::Result<ExitCode> {
         Queue::Group(GroupCommand::Ls(One { named, target })) => show::groups(&target, named.name())?,
         Queue::Create(Create { named, define, target }) => {
             let request = CreateQueue { name: named.name(), definition: Some(define.changes) };
-            control::show(&target, &request, |_| format!("created the queue {:?}\n", request.name))?;
+            control::show(&target, &request, |_| format!("created queue {:?}\n", request.name))?;
         }
         Queue::Update(Create { named, define, target }) => {
             let request = UpdateQueue { name: named.name(), definition: define.changes };
-            control::show(&target, &request, |_| format!("the queue {:?} is changed\n", request.name))?;
+            control::show(&target, &request, |_| format!("updated queue {:?}\n", request.name))?;
         }
         Queue::Rm(asking) => {
             let One { named, target } =
-                asking.confirm(|one| format!("Delete the queue {:?} with its messages?", one.named.name()))?;
+                asking.confirm(|one| format!("Delete queue {:?} and all its messages?", one.named.name()))?;
             control::show(&target, &DeleteQueue { name: named.name() }, |gone| {
-                format!("the queue {:?} is gone, with {}\n", gone.name, show::messages(gone.messages))
+                format!("deleted queue {:?} ({})\n", gone.name, show::messages(gone.messages))
             })?;
         }
         Queue::Purge(asking) => {
             let One { named, target } =
-                asking.confirm(|one| format!("Delete all messages of the queue {:?}?", one.named.name()))?;
+                asking.confirm(|one| format!("Delete all messages in queue {:?}?", one.named.name()))?;
             control::show(&target, &PurgeQueue { name: named.name() }, |gone| {
                 let bridge = gone.name.strip_prefix("bridge/").and_then(|name| name.split('/').next());
                 let hint = bridge.map(|bridge| {
-                    format!(
-                        "hint: to include the messages that are in flight, run `primer bridge pause {bridge}` first\n"
-                    )
+                    format!("hint: to also purge in-flight messages, run `primer bridge pause {bridge}` first\n")
                 });
                 format!(
-                    "{} taken out of the queue {:?}\n{}",
+                    "purged {} from queue {:?}\n{}",
                     show::messages(gone.messages),
                     gone.name,
                     hint.unwrap_or_default()
@@ -189,19 +188,19 @@ pub(crate) fn run(queue: Queue) -> anyhow::Result<ExitCode> {
             })?;
         }
         Queue::Pause(One { named, target }) => control::show(&target, &PauseQueue { name: named.name() }, |queue| {
-            format!("the queue {:?} delivers nothing until `primer queue resume`\n", queue.name)
+            format!("paused queue {0:?}; run `primer queue resume {0}` to resume delivery\n", queue.name)
         })?,
         Queue::Resume(One { named, target }) => control::show(&target, &ResumeQueue { name: named.name() }, |queue| {
-            format!("the queue {:?} delivers again\n", queue.name)
+            format!("resumed queue {:?}\n", queue.name)
         })?,
         Queue::Move(Move { named, to, max, target }) => {
             control::show(&target, &MoveMessages { from: named.name(), to, max }, show::moved)?;
         }
         Queue::Group(GroupCommand::Rm(asking)) => {
-            let GroupRm { named, group, target } = asking
-                .confirm(|one| format!("Delete the group {:?} with the messages that wait for it?", one.group))?;
+            let GroupRm { named, group, target } =
+                asking.confirm(|one| format!("Delete consumer group {:?} and its pending messages?", one.group))?;
             control::show(&target, &RemoveGroup { name: named.name(), group }, |gone| {
-                format!("the group {:?} of the queue {:?} is gone\n", gone.group, gone.name)
+                format!("deleted consumer group {:?} from queue {:?}\n", gone.group, gone.name)
             })?;
         }
         Queue::Put(put) => put::run(&put)?,

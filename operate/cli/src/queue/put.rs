@@ -10,6 +10,7 @@ use std::{
 use anyhow::{Context, bail};
 use clap::Args;
 use primer_core::topic::check_topic;
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::codec::properties::{PropertiesBuf, Property};
 use serde::Serialize;
 
@@ -23,43 +24,43 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Put {
-    /// Name of the queue, which is created if missing.
+    /// Queue name. The queue is created if it does not exist.
     #[arg(value_name = "QUEUE")]
     name: String,
-    /// Payloads, for one message each.
+    /// Payloads to send, one message each.
     #[arg(value_name = "PAYLOAD", conflicts_with_all = ["messages", "file", "lines"], allow_negative_numbers = true)]
     payloads: Vec<String>,
-    /// One payload, as for `primer pub`; may be repeated.
+    /// Payload to send, as in `primer pub`. Can be repeated.
     #[arg(short, long = "message", value_name = "TEXT", conflicts_with_all = ["file", "lines"])]
     messages: Vec<String>,
-    /// File with the payload of one message; standard input if it is `-`.
+    /// Send the contents of a file as one message, or of standard input with `-`.
     #[arg(short, long, value_name = "FILE", conflicts_with = "lines")]
     file: Option<PathBuf>,
-    /// Put one message for each line of standard input.
+    /// Send each line of standard input as a separate message.
     #[arg(short, long)]
     lines: bool,
-    /// Priority, 0 to 9; messages with a higher priority are delivered first.
+    /// Priority from 0 to 9. Higher priorities are delivered first.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=9))]
     priority: Option<u8>,
     /// Ordering key, for groups that deliver messages with the same key in order.
     #[arg(long, value_name = "TEXT")]
     key: Option<String>,
-    /// Message identifier, for queues that detect duplicates (--dedupe-window).
+    /// Message ID, used for deduplication if the queue has a --dedupe-window.
     #[arg(long, value_name = "TEXT", conflicts_with = "lines")]
     id: Option<String>,
-    /// Delay before the message is delivered: seconds, or 500ms, 5m, 2h.
+    /// Delay before the message is delivered, such as 500ms, 5m or 2h (plain numbers are seconds).
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     delay: Option<Duration>,
     /// Time after which the message expires, rounded up to whole seconds.
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     ttl: Option<Duration>,
-    /// Header (user property) of the message; may be given several times.
+    /// Message header (MQTT user property). Can be repeated.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     headers: Vec<(String, String)>,
     /// Content type of the payload, such as application/json.
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
-    /// Topic that consumers see; `$queue/QUEUE` if not given.
+    /// Topic shown to consumers [default: $queue/QUEUE].
     #[arg(short, long, value_name = "TOPIC")]
     topic: Option<String>,
     #[command(flatten)]
@@ -67,7 +68,8 @@ pub(crate) struct Put {
 }
 
 fn header(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("write NAME=VALUE")?;
+    let (name, value) =
+        text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("must have the form NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -94,12 +96,12 @@ pub(super) fn run(put: &Put) -> anyhow::Result<()> {
     let result = send(put, &mut putting).and_then(|()| putting.client.await_acks());
     let taken = putting.sent - putting.client.underway();
     if let Err(error) = result {
-        let before = if putting.sent > 1 { format!(", after {taken} that were taken") } else { String::new() };
-        return Err(error.context(format!("{:?} did not take a message{before}", put.name)));
+        let before = if putting.sent > 1 { format!(" ({taken} already accepted)") } else { String::new() };
+        return Err(error.context(format!("failed to add message to queue {:?}{before}", put.name)));
     }
     putting.client.disconnect()?;
     print(&put.target, &Taken { name: &put.name, messages: taken as u64 }, |taken| {
-        format!("{} put into the queue {:?}\n", show::messages(taken.messages), taken.name)
+        format!("added {} to queue {:?}\n", show::messages(taken.messages), taken.name)
     })
 }
 
@@ -111,7 +113,7 @@ fn send(put: &Put, putting: &mut Putting) -> anyhow::Result<()> {
     if put.lines {
         let mut input = BufReader::new(io::stdin().lock());
         let mut line = Vec::new();
-        while input.read_until(b'\n', &mut line).context("standard input")? > 0 {
+        while input.read_until(b'\n', &mut line).context("failed to read standard input")? > 0 {
             let end = line.strip_suffix(b"\n").unwrap_or(&line);
             putting.publish(end.strip_suffix(b"\r").unwrap_or(end))?;
             line.clear();
@@ -122,10 +124,10 @@ fn send(put: &Put, putting: &mut Putting) -> anyhow::Result<()> {
     match put.file.as_ref().filter(|file| file.as_os_str() != "-") {
         Some(path) => {
             let file = File::open(path).and_then(|mut file| file.read_to_end(&mut payload));
-            file.with_context(|| format!("the file {}", path.display()))?;
+            file.with_context(|| format!("failed to read {}", path.display()))?;
         }
         None => {
-            io::stdin().lock().read_to_end(&mut payload).context("standard input")?;
+            io::stdin().lock().read_to_end(&mut payload).context("failed to read standard input")?;
         }
     }
     putting.publish(&payload)
@@ -135,7 +137,8 @@ impl Putting {
     fn publish(&mut self, payload: &[u8]) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.client.has_acks(),
-            "the broker confirms no message, because mqtt.max_qos is 0: raise it, or send with `primer pub`"
+            Diagnostic::new("broker cannot acknowledge messages because `mqtt.max_qos` is 0")
+                .with_hint("raise `mqtt.max_qos`, or use `primer pub` instead")
         );
         self.client.publish(&self.topic, &self.properties, payload)?;
         self.sent += 1;
@@ -150,14 +153,14 @@ fn properties(put: &Put) -> anyhow::Result<PropertiesBuf> {
     if let Some(ttl) = put.ttl {
         let seconds = u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
         if seconds == 0 {
-            bail!("--ttl: the minimum is one second");
+            bail!("`--ttl` must be at least 1 second");
         }
         add(Property::MessageExpiry(seconds));
     }
     if let Some(topic) = &put.topic
         && let Err(why) = check_topic(topic)
     {
-        bail!("--topic {topic:?} is no topic to publish to: {why}");
+        bail!("invalid value {topic:?} for `--topic`: {why}");
     }
     if let Some(content_type) = &put.content_type {
         add(Property::ContentType(content_type));
@@ -177,7 +180,7 @@ fn properties(put: &Put) -> anyhow::Result<PropertiesBuf> {
     }
     put.headers.iter().for_each(|(name, value)| add(Property::UserProperty(name, value)));
     if !is_whole {
-        bail!("a header, the key, the identifier or the content type has more than 65,535 bytes");
+        bail!("headers, key, ID and content type must each be at most 65,535 bytes");
     }
     Ok(all)
 }

@@ -58,7 +58,7 @@ pub(super) fn list(target: &Target) -> anyhow::Result<()> {
 
 fn queue_table(AllQueues { queues, .. }: &AllQueues) -> String {
     if queues.is_empty() {
-        return "no queues yet: run `primer queue create NAME`, or publish to $queue/NAME\n".to_owned();
+        return "no queues found; create one with `primer queue create NAME`, or publish to $queue/NAME\n".to_owned();
     }
     let mut table = Table::new(&[
         ("NAME", Align::Left),
@@ -94,10 +94,10 @@ pub(super) fn queue(QueueDetails { summary: queue, definition, missing }: &Queue
         ("consumers", units::count(queue.consumers)),
         ("dead letters", units::count(queue.dead_letters)),
         ("state", state(queue)),
-        ("kept on disk", yes_or_no(queue.is_kept)),
+        ("persistent", yes_or_no(queue.is_kept)),
     ];
     lines.extend(queue.leader.as_ref().map(|leader| ("leader", plain(leader))));
-    lines.extend(queue.copies_at.as_ref().map(|nodes| ("copies at", plain(&nodes.join(", ")))));
+    lines.extend(queue.copies_at.as_ref().map(|nodes| ("replicas", plain(&nodes.join(", ")))));
     let mut shown = format!("queue {}\n", plain(&queue.name));
     for (name, value) in lines {
         let _ = writeln!(shown, "  {name:<17} {value}");
@@ -127,7 +127,7 @@ pub(super) fn groups(target: &Target, name: String) -> anyhow::Result<()> {
 
 fn group_table(groups: &[ConsumerGroup]) -> String {
     if groups.is_empty() {
-        return "no groups yet: the first consumer creates one, which gets all messages in the queue\n".to_owned();
+        return "no consumer groups; the first consumer creates one and receives all queued messages\n".to_owned();
     }
     let mut table = Table::new(&[
         ("GROUP", Align::Left),
@@ -139,7 +139,7 @@ fn group_table(groups: &[ConsumerGroup]) -> String {
     ]);
     for group in groups {
         let mode = if group.at_most_once { "at most once" } else { "at least once" };
-        let order = if group.by_key { ", in order by key" } else { "" };
+        let order = if group.by_key { ", ordered by key" } else { "" };
         table.row(vec![
             plain(&group.name),
             units::count(group.pending),
@@ -173,19 +173,19 @@ pub(super) fn moved(MovedMessages { from, to, counts }: &MovedMessages) -> Strin
     let Moved { moved, refused, unreadable, orphaned, .. } = *counts;
     let moved = messages(moved as u64);
     let mut shown = match to {
-        Some(to) => format!("{moved} moved from {from:?} to {to:?}\n"),
-        None => format!("{moved} moved back from {from:?}\n"),
+        Some(to) => format!("moved {moved} from {from:?} to {to:?}\n"),
+        None => format!("moved {moved} from {from:?} back to the original queue\n"),
     };
     if refused > 0 {
-        let _ = writeln!(shown, "{} refused by that queue, and not moved", messages(refused as u64));
+        let _ = writeln!(shown, "{} not moved: rejected by the destination queue", messages(refused as u64));
     }
     if unreadable > 0 {
-        let _ = writeln!(shown, "{} could not be read, and not moved", messages(unreadable as u64));
+        let _ = writeln!(shown, "{} not moved: unreadable", messages(unreadable as u64));
     }
     if orphaned > 0 {
         let origin = from.strip_prefix(primer_core::queue::name::DEAD).unwrap_or(from);
         let _ =
-            writeln!(shown, "{} not moved, because the group that failed no longer exists", messages(orphaned as u64));
+            writeln!(shown, "{} not moved: the original consumer group no longer exists", messages(orphaned as u64));
         let _ = writeln!(shown, "hint: to deliver to all groups, run `primer queue move {origin} {origin} --dead`");
     }
     shown
@@ -197,5 +197,5 @@ pub(super) fn messages(count: u64) -> String {
 }
 
 fn state(queue: &QueueSummary) -> String {
-    if queue.is_paused { "paused" } else { "delivers" }.to_owned()
+    if queue.is_paused { "paused" } else { "active" }.to_owned()
 }

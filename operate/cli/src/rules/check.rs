@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
+use primer_diagnostic::Diagnostic;
 use primer_mapping::{Host, LoadError, LoadErrors, Rule, Ruleset, SCRIPT_BYTES_MAX, Stage};
 use serde_json::{Value, json};
 
@@ -21,10 +22,10 @@ use crate::{
 /// Options of `primer rule check`.
 #[derive(Debug, Args)]
 pub(crate) struct Check {
-    /// Scripts, or directories, which stand for all their files that end in .rhai. All are checked as one set.
+    /// Script files, or directories of .rhai files. All scripts are checked together.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Print one JSON value instead of text.
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
 }
@@ -43,7 +44,7 @@ pub(super) fn run(check: &Check) -> anyhow::Result<ExitCode> {
         }
         Err(wrong) => {
             if !check.json {
-                eprintln!("{wrong}\n\nprimer: {}", sum(&wrong));
+                eprintln!("{wrong}\n\nerror: {}", sum(&wrong));
             }
             return Ok(ExitCode::FAILURE);
         }
@@ -53,14 +54,14 @@ pub(super) fn run(check: &Check) -> anyhow::Result<ExitCode> {
 
 /// Prints the warnings of a set of rules.
 pub(super) fn warn(rules: &Ruleset) {
-    rules.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
+    rules.warnings().iter().for_each(|warning| crate::report::warning(warning.to_string()));
 }
 
-/// Returns the number of errors in words: `2 things are wrong`.
+/// Returns the number of errors in words: `found 2 errors`.
 pub(super) fn sum(LoadErrors(wrong): &LoadErrors) -> String {
     match wrong.len() {
-        1 => "1 thing is wrong".to_owned(),
-        count => format!("{count} things are wrong"),
+        1 => "found 1 error".to_owned(),
+        count => format!("found {count} errors"),
     }
 }
 
@@ -72,7 +73,7 @@ pub(super) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
             files.push(path.clone());
             continue;
         }
-        let cannot = || format!("the directory {}", path.display());
+        let cannot = || format!("failed to read directory {}", path.display());
         let mut found = Vec::new();
         for entry in path.read_dir().with_context(cannot)? {
             let file = entry.with_context(cannot)?.path();
@@ -81,26 +82,31 @@ pub(super) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
             }
         }
         if found.is_empty() {
-            bail!("the directory {} has no file that ends in .rhai", path.display());
+            bail!("no .rhai files found in {}", path.display());
         }
         found.sort_unstable();
         files.extend(found);
     }
     files.sort_unstable();
     files.dedup();
-    files.iter().map(|file| one(file).with_context(|| format!("the file {}", file.display()))).collect()
+    files.iter().map(|file| one(file).with_context(|| format!("failed to read {}", file.display()))).collect()
+}
+
+pub(super) fn script_too_large() -> Diagnostic {
+    Diagnostic::new(format!("script exceeds the maximum size of {SCRIPT_BYTES_MAX} bytes"))
+        .with_hint("split it into several scripts")
 }
 
 fn one(path: &Path) -> anyhow::Result<(String, String)> {
     let mut text = Vec::new();
     File::open(path)?.take(SCRIPT_BYTES_MAX as u64 + 1).read_to_end(&mut text)?;
     if text.len() > SCRIPT_BYTES_MAX {
-        bail!("more than {SCRIPT_BYTES_MAX} bytes, the maximum size of a script: split it");
+        bail!(script_too_large());
     }
     let text = String::from_utf8(text).map_err(|error| {
         let good = error.utf8_error().valid_up_to();
         let line = error.as_bytes().iter().take(good).filter(|byte| **byte == b'\n').count() + 1;
-        anyhow::anyhow!("line {line} is not valid UTF-8: save the file as UTF-8")
+        Diagnostic::new(format!("line {line} is not valid UTF-8")).with_hint("save the file with UTF-8 encoding")
     })?;
     Ok((path.to_string_lossy().into_owned(), text))
 }
@@ -108,8 +114,8 @@ fn one(path: &Path) -> anyhow::Result<(String, String)> {
 fn json(checked: &Result<Ruleset, LoadErrors>) -> Value {
     let told = |errors: &[LoadError]| -> Vec<Value> {
         let one = |error: &LoadError| {
-            let LoadError { file, line, column, message, text } = error;
-            json!({"file": file, "line": line, "column": column, "message": message, "text": text})
+            let LoadError { file, line, column, message, hint, text } = error;
+            json!({"file": file, "line": line, "column": column, "message": message, "hint": hint, "text": text})
         };
         errors.iter().map(one).collect()
     };
@@ -135,13 +141,14 @@ fn json(checked: &Result<Ruleset, LoadErrors>) -> Value {
 
 fn table(set: &Ruleset) -> String {
     if set.rules().is_empty() {
-        return "no errors, but there is no rule. Example: rule(\"id\", \"topic/filter\", |msg| { ... });\n".to_owned();
+        return "no errors, but no rules are defined\nexample: rule(\"id\", \"topic/filter\", |msg| { ... });\n"
+            .to_owned();
     }
     let mut table = Table::new(&[
         ("RULE", Align::Left),
         ("STAGE", Align::Left),
         ("SOURCE", Align::Left),
-        ("TIME", Align::Right),
+        ("TIMEOUT", Align::Right),
         ("SCRIPT", Align::Left),
     ]);
     for rule in set.rules() {
@@ -179,11 +186,11 @@ mod tests {
         let data = json(&set);
         assert_eq!((&data["rules"][0]["stage"], &data["rules"][0]["timeout_ms"]), (&json!("ingress"), &json!(5)));
         let lines = table(&set.unwrap());
-        assert!(lines.ends_with("a     ingress  x/+     5 ms  f.rhai:1\n"), "{lines}");
+        assert!(lines.ends_with("a     ingress  x/+        5 ms  f.rhai:1\n"), "{lines}");
         assert!(table(&Ruleset::default()).contains("no rule"));
         let wrong = Ruleset::load(&Host::new(), &[("f.rhai", "rule(\"a\", \"x/+\", |msg| { jsn(msg) });")]);
         let errors = &json(&wrong)["errors"];
         assert_eq!((&errors[0]["file"], &errors[0]["line"]), (&json!("f.rhai"), &json!(1)), "{errors}");
-        assert_eq!(sum(&wrong.unwrap_err()), "1 thing is wrong");
+        assert_eq!(sum(&wrong.unwrap_err()), "found 1 error");
     }
 }

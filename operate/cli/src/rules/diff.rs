@@ -34,7 +34,7 @@ pub(super) fn messages(old: &Value, new: &Value) -> Vec<Change> {
         }
         match (name, one.and_then(parsed), other.and_then(parsed)) {
             ("payload", Some(one), Some(other)) if one == other => changes.push(Change {
-                at: "payload (the same JSON, written otherwise)".to_owned(),
+                at: "payload (same JSON, different formatting)".to_owned(),
                 old: before.get(name).cloned(),
                 new: after.get(name).cloned(),
             }),
@@ -144,7 +144,7 @@ mod tests {
         assert_eq!(diff(&of("x"), &hex), wanted);
         assert_eq!(diff(&of("x"), &of("x")), [""; 0]);
         let again = diff(&of("{\"a\": 1}"), &of("{\"a\":1}"));
-        assert!(again.len() == 2 && again[0].contains("the same JSON, written otherwise"), "{again:?}");
+        assert!(again.len() == 2 && again[0].contains("same JSON, different formatting"), "{again:?}");
     }
 
     #[test]

@@ -19,27 +19,27 @@ use crate::{confirmation::Destructive, control::Target, table::plain, units};
 /// Commands of `primer rule`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Rules {
-    /// Check scripts for errors: syntax, unknown functions, options, message loops. Needs no broker.
+    /// Check scripts for syntax errors, unknown functions, invalid options and message loops. Runs offline.
     Check(check::Check),
-    /// Test scripts on messages: show what the rules would do, without any effect.
+    /// Dry-run scripts against sample or real messages and show what the rules would do.
     Test(Box<test::Test>),
-    /// List the rules and scripts of a broker.
+    /// List rules and scripts.
     Ls(show::Ls),
-    /// Print the text of a script.
+    /// Print a script's source.
     Show(script::Show),
-    /// Load a script into a broker. Replaces the script of the same name, unless the new one has errors.
+    /// Upload and activate a script. If it has errors, the current version stays active.
     Apply(script::Apply),
-    /// Return to an earlier version of a script.
+    /// Roll a script back to an earlier version.
     Rollback(script::Rollback),
-    /// Delete a script and its rules. Messages that wait for the rules stay in their queues.
+    /// Delete a script and its rules. Unprocessed messages stay in their queues.
     Rm(Destructive<script::Rm>),
-    /// Reload the broker's directory of scripts now. The exit code is 1 if a script has errors.
+    /// Reload the rules directory. Exits with status 1 if any script has errors.
     Reload(Plain),
-    /// Show calls, failures, outputs and run times of rules.
+    /// Show call counts, failures, outputs and timing for each rule.
     Stats(show::Stats),
-    /// Show the next calls of rules, step by step.
+    /// Trace upcoming rule calls, including their variables and outputs.
     Trace(trace::Watch),
-    /// Show or delete the stored state of a rule.
+    /// Show or reset a rule's stored state.
     State(Destructive<state::StateArgs>),
 }
 

@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
+use primer_diagnostic::Diagnostic;
 use primer_mapping::{
     SCRIPT_BYTES_MAX,
     commands::{Applied, ApplyScript, FailedFile, GetScript, Reload, ReloadReport, RemoveScript, RollbackScript},
@@ -25,9 +26,9 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Show {
-    /// Name of the script.
+    /// Script name.
     name: String,
-    /// Version of the script; the active version if not given.
+    /// Version to print. Defaults to the active version.
     #[arg(long, value_name = "N")]
     version: Option<u32>,
     #[command(flatten)]
@@ -38,13 +39,13 @@ pub(crate) struct Show {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Apply {
-    /// File with the script; standard input if it is `-`.
+    /// Script file, or `-` for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Name of the script in the broker; the name of the file if not given.
+    /// Name to store the script under. Defaults to the file name.
     #[arg(long)]
     name: Option<String>,
-    /// Let the broker check the script, without loading it.
+    /// Validate the script on the broker without activating it.
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -55,9 +56,9 @@ pub(crate) struct Apply {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Rollback {
-    /// Name of the script.
+    /// Script name.
     name: String,
-    /// Version to return to; the version before the active one if not given.
+    /// Version to roll back to. Defaults to the previous version.
     #[arg(long, value_name = "N")]
     version: Option<u32>,
     #[command(flatten)]
@@ -68,7 +69,7 @@ pub(crate) struct Rollback {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Rm {
-    /// Name of the script.
+    /// Script name.
     name: String,
     #[command(flatten)]
     target: Target,
@@ -85,18 +86,20 @@ pub(super) fn apply(apply: &Apply) -> anyhow::Result<()> {
     let name = match (&apply.name, apply.file.file_name()) {
         (Some(name), _) => name.clone(),
         (None, Some(name)) if !is_stdin => name.to_string_lossy().into_owned(),
-        _ => bail!("{}: the script needs a name: --name NAME", apply.file.display()),
+        _ => bail!(Diagnostic::new("script name is required").with_hint("specify one with `--name NAME`")),
     };
     let script = if is_stdin {
-        read(&mut io::stdin().lock()).context("standard input")?
+        read(&mut io::stdin().lock()).context("failed to read standard input")?
     } else {
         let opened = File::open(&apply.file).map_err(anyhow::Error::from);
-        opened.and_then(|mut file| read(&mut file)).with_context(|| format!("the file {}", apply.file.display()))?
+        opened
+            .and_then(|mut file| read(&mut file))
+            .with_context(|| format!("failed to read {}", apply.file.display()))?
     };
     let request = ApplyScript { name, text: script, check: Some(apply.check) };
     let answer = control::call(&apply.target, &request)?;
     if !apply.target.json {
-        answer.warnings.iter().for_each(|warning| eprintln!("primer: {warning}"));
+        answer.warnings.iter().for_each(|warning| crate::report::warning(warning.as_str()));
     }
     print(&apply.target, &answer, |answer| applied(&request.name, answer))
 }
@@ -105,7 +108,7 @@ fn read(from: &mut dyn Read) -> anyhow::Result<String> {
     let mut text = String::new();
     from.take(SCRIPT_BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
     if text.len() > SCRIPT_BYTES_MAX {
-        bail!("more than {SCRIPT_BYTES_MAX} bytes, the maximum size of a script: split it");
+        bail!(super::check::script_too_large());
     }
     Ok(text)
 }
@@ -113,22 +116,22 @@ fn read(from: &mut dyn Read) -> anyhow::Result<String> {
 fn applied(name: &str, answer: &Applied) -> String {
     let rules = names(&answer.rules);
     match answer.version {
-        Some(version) => format!("the script {name:?} is active as version {version}; its rules: {rules}\n"),
-        None => format!("the broker would take the script {name:?}; its rules: {rules}\n"),
+        Some(version) => format!("applied script {name:?} as version {version} (rules: {rules})\n"),
+        None => format!("script {name:?} is valid (rules: {rules})\n"),
     }
 }
 
 pub(super) fn rollback(rollback: &Rollback) -> anyhow::Result<()> {
     let request = RollbackScript { name: rollback.name.clone(), version: rollback.version };
     control::show(&rollback.target, &request, |answer| {
-        format!("the script {:?} is active again as version {}\n", rollback.name, answer.version)
+        format!("rolled back script {:?} to version {}\n", rollback.name, answer.version)
     })
 }
 
 pub(super) fn rm(asking: Destructive<Rm>) -> anyhow::Result<()> {
-    let rm = asking.confirm(|one| format!("Delete the script {:?} with its rules?", one.name))?;
+    let rm = asking.confirm(|one| format!("Delete script {:?} and its rules?", one.name))?;
     control::show(&rm.target, &RemoveScript { name: rm.name.clone() }, |_| {
-        format!("the script {:?} is gone, with its rules\n", rm.name)
+        format!("deleted script {:?} and its rules\n", rm.name)
     })
 }
 
@@ -142,7 +145,7 @@ pub(super) fn reload(target: &Target) -> anyhow::Result<ExitCode> {
 fn reloaded(report: &ReloadReport) -> String {
     let mut shown = format!("loaded: {}\nremoved: {}\n", names(&report.loaded), names(&report.removed));
     for FailedFile { name, error } in &report.failed {
-        shown.push_str(&format!("not loaded, and as it was before: {}\n{error}\n", plain(name)));
+        shown.push_str(&format!("failed to load (left unchanged): {}\n{error}\n", plain(name)));
     }
     shown
 }
@@ -156,12 +159,12 @@ mod tests {
     #[test]
     fn what_became_of_a_script_is_said() {
         let data = from_value(json!({"version": 3, "rules": ["a", "b"], "warnings": []})).unwrap();
-        assert_eq!(applied("x.rhai", &data), "the script \"x.rhai\" is active as version 3; its rules: a, b\n");
+        assert_eq!(applied("x.rhai", &data), "applied script \"x.rhai\" as version 3 (rules: a, b)\n");
         let data = from_value(json!({"version": null, "rules": [], "warnings": []})).unwrap();
-        assert_eq!(applied("x", &data), "the broker would take the script \"x\"; its rules: none\n");
+        assert_eq!(applied("x", &data), "script \"x\" is valid (rules: none)\n");
         let data = from_value(json!({"loaded": ["a"], "removed": [], "failed": [{"name": "b", "error": "b:1:2: no"}]}))
             .unwrap();
-        let wanted = "loaded: a\nremoved: none\nnot loaded, and as it was before: b\nb:1:2: no\n";
+        let wanted = "loaded: a\nremoved: none\nfailed to load (left unchanged): b\nb:1:2: no\n";
         assert_eq!(reloaded(&data), wanted);
     }
 

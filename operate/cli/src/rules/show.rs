@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Ls {
-    /// Count one node in place of the whole cluster.
+    /// Show one node instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
@@ -31,7 +31,7 @@ pub(crate) struct Ls {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Stats {
-    /// Identifier of the rule; all rules if not given.
+    /// Rule ID. Defaults to all rules.
     rule: Option<String>,
     #[command(flatten)]
     scope: Ls,
@@ -83,7 +83,8 @@ fn list_rules(list: &RuleList) -> String {
 
 fn rules_table(rules: &[RuleRow]) -> String {
     if rules.is_empty() {
-        return "no rules yet: run `primer rule apply FILE`, or give the broker a directory of scripts\n".to_owned();
+        return "no rules loaded\nhint: run `primer rule apply FILE`, or start the broker with `--rules DIR`\n"
+            .to_owned();
     }
     let mut table = Table::new(&[
         ("RULE", Align::Left),
@@ -102,7 +103,7 @@ fn rules_table(rules: &[RuleRow]) -> String {
             format!("{}:{}", plain(&rule.script), rule.line),
             units::count(rule.status.stats.calls),
             failed(&rule.status.stats),
-            waiting(&rule.status) + if rule.status.is_resting { ", rests" } else { "" },
+            waiting(&rule.status) + if rule.status.is_resting { " (suspended)" } else { "" },
         ]);
     }
     table.print(None)
@@ -180,7 +181,7 @@ fn status(rules: &BTreeMap<String, RuleStatus>) -> String {
     }
     let missing = rules.iter().flat_map(|(id, status)| status.missing_fields.iter().map(move |field| (id, field)));
     let mut shown = table.print(None);
-    shown.extend(missing.map(|(id, field)| format!("warning: rule {}, {field}\n", plain(id))));
+    shown.extend(missing.map(|(id, field)| format!("warning: rule {id:?}, {field}\n")));
     shown
 }
 
@@ -202,7 +203,7 @@ fn one(rule: &str, status: &RuleStatus) -> String {
     let rare = [
         ("outputs refused", stats.outputs_refused),
         ("commits failed", stats.commits_failed),
-        ("rested", stats.rested),
+        ("while suspended", stats.rested),
     ];
     for (name, count) in rare.into_iter().filter(|(_, count)| *count > 0) {
         line(name, units::count(count));
@@ -212,8 +213,8 @@ fn one(rule: &str, status: &RuleStatus) -> String {
     }
     if let Some([operations, mean, max]) = costs(stats) {
         line("operations/call", operations);
-        line("time, mean", mean);
-        line("time, max", max);
+        line("mean time", mean);
+        line("max time", max);
     }
     line("waiting", waiting(status));
     if let Some(failure) = &status.last_failure {

@@ -14,12 +14,12 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct StateArgs {
-    /// Identifier of the rule.
+    /// Rule ID.
     rule: String,
     /// Delete the state instead of showing it.
     #[arg(long)]
     reset: bool,
-    /// Name of one node, in place of the whole cluster.
+    /// Use one node instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
@@ -27,7 +27,7 @@ pub(crate) struct StateArgs {
 }
 
 pub(super) fn run(asking: Destructive<StateArgs>) -> anyhow::Result<()> {
-    let question = |look: &StateArgs| format!("Delete the state of the rule {:?}?", look.rule);
+    let question = |look: &StateArgs| format!("Delete all state of rule {:?}?", look.rule);
     let look = if asking.options.reset { asking.confirm(question)? } else { asking.options };
     let rule = look.rule.clone();
     let node = look.node.clone();
@@ -37,7 +37,7 @@ pub(super) fn run(asking: Destructive<StateArgs>) -> anyhow::Result<()> {
                 1 => "1 entry".to_owned(),
                 count => format!("{} entries", units::count(count as u64)),
             };
-            format!("the rule {:?} has forgotten {entries}\n{}", look.rule, missing_nodes(&cleared.missing))
+            format!("reset state of rule {:?} ({entries} deleted)\n{}", look.rule, missing_nodes(&cleared.missing))
         });
     }
     show(&look.target, &GetState { rule, node }, |state| {
@@ -48,7 +48,7 @@ pub(super) fn run(asking: Destructive<StateArgs>) -> anyhow::Result<()> {
 fn left_out(state: &StateEntries) -> String {
     match state.left_out {
         0 => String::new(),
-        count => format!("entries that do not fit into the answer: {count}\n"),
+        count => format!("entries omitted (response size limit): {count}\n"),
     }
 }
 
@@ -57,7 +57,7 @@ fn entries(state: &StateEntries) -> String {
         return entries_by_node(state);
     }
     if state.entries.is_empty() && state.left_out == 0 {
-        return "the rule remembers nothing\n".to_owned();
+        return "no stored state\n".to_owned();
     }
     let mut table = Table::new(&[("KEY", Align::Left), ("VALUE", Align::Left)]);
     for (key, value) in &state.entries {
@@ -85,14 +85,14 @@ mod tests {
     #[test]
     fn an_entry_that_is_too_large_is_not_called_nothing() {
         let state = serde_json::from_value(json!({"entries": {}, "left_out": 1, "bytes": 9})).unwrap();
-        assert!(!entries(&state).contains("nothing"));
-        assert_eq!(left_out(&state), "entries that do not fit into the answer: 1\n");
+        assert!(!entries(&state).contains("no stored state"));
+        assert_eq!(left_out(&state), "entries omitted (response size limit): 1\n");
     }
 
     #[test]
     fn entries_stand_in_a_table() {
         let state = |entries| serde_json::from_value(json!({"entries": entries, "left_out": 0, "bytes": 9})).unwrap();
-        assert_eq!(entries(&state(json!({}))), "the rule remembers nothing\n");
+        assert_eq!(entries(&state(json!({}))), "no stored state\n");
         let data = state(json!({"alarm/boiler": true, "n": {"a": 1}}));
         assert_eq!(entries(&data), "KEY           VALUE\nalarm/boiler  true\nn             {\"a\":1}\n");
     }

@@ -20,7 +20,7 @@ const SECONDS_MAX: u64 = 300;
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Watch {
-    /// Identifier of the rule; all rules if not given.
+    /// Rule ID. Defaults to all rules.
     rule: Option<String>,
     /// Trace only messages whose topic matches this filter.
     #[arg(short, long, value_name = "FILTER")]
@@ -29,7 +29,7 @@ pub(crate) struct Watch {
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 10,
         value_parser = clap::value_parser!(u8).range(1..=100))]
     calls: u8,
-    /// Maximum time to wait for the calls, up to 5 minutes: seconds, or 2m.
+    /// How long to wait for calls (such as 30s or 2m), up to 5 minutes.
     #[arg(long, value_name = "TIME", value_parser = units::time, default_value = "30")]
     seconds: Duration,
     #[command(flatten)]
@@ -39,12 +39,12 @@ pub(crate) struct Watch {
 pub(super) fn run(watch: &Watch) -> anyhow::Result<ExitCode> {
     let seconds = watch.seconds.as_millis().div_ceil(1000);
     let Some(seconds) = u64::try_from(seconds).ok().filter(|seconds| (1..=SECONDS_MAX).contains(seconds)) else {
-        bail!("--seconds: 1 to {SECONDS_MAX} s are allowed");
+        bail!("`--seconds` must be between 1 and {SECONDS_MAX}, got {seconds}");
     };
     if let Some(filter) = &watch.topic
         && let Err(why) = check_filter(filter)
     {
-        bail!("--topic: the filter {filter:?} {why}");
+        bail!("invalid topic filter {filter:?}: {why}");
     }
     let request = TraceRules {
         rule: watch.rule.clone(),
@@ -58,7 +58,7 @@ pub(super) fn run(watch: &Watch) -> anyhow::Result<ExitCode> {
         calls.chain([control::missing_nodes(&traced.missing)]).collect()
     })?;
     if traced.calls.is_empty() {
-        eprintln!("primer: no rule was called within {seconds} s with a matching message");
+        crate::report::warning(format!("no matching rule calls within {seconds} s"));
         return Ok(ExitCode::FAILURE);
     }
     Ok(ExitCode::SUCCESS)

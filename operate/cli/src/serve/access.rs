@@ -56,8 +56,8 @@ fn credentials(name: &str, password: &str) -> anyhow::Result<Credentials> {
     static SALTS: Mutex<BTreeMap<String, [u8; SALT_BYTES]>> = Mutex::new(BTreeMap::new());
 
     let mut fresh = [0; SALT_BYTES];
-    getrandom::fill(&mut fresh).map_err(|error| anyhow::anyhow!("cannot get random bytes: {error}"))?;
+    getrandom::fill(&mut fresh).map_err(|error| anyhow::anyhow!("failed to generate a random salt: {error}"))?;
     let salt = *SALTS.lock().entry(name.to_owned()).or_insert(fresh);
     Credentials::derive(password.as_bytes(), &salt, SCRAM_ITERATIONS)
-        .with_context(|| format!("cannot use the password of user {name}"))
+        .with_context(|| format!("invalid password for user {name:?}"))
 }

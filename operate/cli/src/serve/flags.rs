@@ -14,34 +14,35 @@ use primer_config::{
 
 use crate::config::FILE;
 
-/// Configuration options of a broker. Sizes are bytes, or numbers with K, M or G (powers of 1024); times are seconds,
-/// or numbers with ms, s, m, h or d.
+/// Broker configuration options. Sizes are in bytes unless suffixed with K, M or G (powers of 1024). Durations are in
+/// seconds unless suffixed with ms, s, m, h or d.
 #[derive(Debug, Args)]
 pub(crate) struct ConfigFlags {
-    /// Configuration file [default: ./primer.toml, if there is one] [env: PRIMER_CONFIG]. Options override environment
-    /// variables, which override the file. config/primer.toml lists all keys.
+    /// Configuration file [default: ./primer.toml, if it exists] [env: PRIMER_CONFIG]. Command-line options override
+    /// environment variables, which override the file. See config/primer.toml for all settings.
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Port to listen on; 0 for any free port [default: 1883] [env: PRIMER_PORT]. Applies to listeners.tcp.default
-    /// only.
+    /// Port to listen on, or 0 for any free port [default: 1883] [env: PRIMER_PORT]. Only applies to
+    /// listeners.tcp.default.
     #[arg(short, long)]
     port: Option<u16>,
-    /// IP address to listen on; repeatable; `::` for all IPv6 and IPv4 addresses [default: 127.0.0.1 and ::1]
+    /// IP address to listen on, or `::` for all IPv4 and IPv6 addresses. Can be repeated [default: 127.0.0.1 and ::1]
     /// [env: PRIMER_BIND].
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = primer_config::ip_address)]
     bind: Vec<IpAddr>,
-    /// TOML file with additional queue definitions [env: PRIMER_QUEUES]. config/queues.toml lists all keys.
+    /// TOML file with additional queue definitions [env: PRIMER_QUEUES]. See config/queues.toml for all settings.
     #[arg(long, value_name = "FILE")]
     queues: Option<PathBuf>,
     #[command(flatten)]
     keys: Keys,
-    /// Any key of the configuration, such as mqtt.max_qos=1; repeatable. `primer config explain KEY` describes a key.
+    /// Override any setting, such as mqtt.max_qos=1. Can be repeated. Run `primer config explain KEY` for help on a
+    /// setting.
     #[arg(long, value_name = "KEY=VALUE", value_parser = assignment)]
     set: Vec<(String, String)>,
 }
 
 fn assignment(text: &str) -> Result<(String, String), &'static str> {
-    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE, such as mqtt.max_qos=1")?;
+    let (key, value) = text.split_once('=').ok_or("must have the form KEY=VALUE, such as mqtt.max_qos=1")?;
     Ok((key.trim().to_owned(), value.to_owned()))
 }
 
@@ -156,9 +157,9 @@ mod tests {
     #[test]
     fn what_is_not_allowed_is_refused_by_its_option() {
         for (arguments, words) in [
-            (["--disk-limit", "1M"], &["--disk-limit", "too little"][..]),
+            (["--disk-limit", "1M"], &["--disk-limit", "must be a size of at least"][..]),
             (["--set", "mqtt.max_qos"], &["KEY=VALUE"]),
-            (["--bind", "example.org"], &["--bind", "no IP address"]),
+            (["--bind", "example.org"], &["--bind", "must be an IP address"]),
         ] {
             let why = parse(&arguments).unwrap_err();
             assert!(words.iter().all(|word| why.contains(word)), "{arguments:?}: {why}");
@@ -169,7 +170,7 @@ mod tests {
     fn each_option_says_what_holds_without_it() {
         let help = <ConfigFlags as Args>::augment_args(Command::new("serve")).render_long_help().to_string();
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
-        for text in ["[default: primer]", "PRIMER_DISK_LIMIT", "half of what the machine"] {
+        for text in ["[default: primer]", "PRIMER_DISK_LIMIT", "half of the machine's"] {
             assert!(help.contains(text), "no {text} in {help}");
         }
     }

@@ -7,7 +7,7 @@ use primer_admin::{Admin, KeyFile, Options, Policy, Role, Setting, StartError};
 use primer_broker::Broker;
 use primer_config::{Entry, Machine, Origin, Settings};
 
-use crate::machine::ThisMachine;
+use crate::{machine::ThisMachine, report};
 
 /// Starts the server, unless the server is turned off, or the default port is taken.
 pub(super) fn start(broker: &Broker, settings: &Settings) -> anyhow::Result<Option<Admin>> {
@@ -16,18 +16,26 @@ pub(super) fn start(broker: &Broker, settings: &Settings) -> anyhow::Result<Opti
     {
         Ok(admin) => {
             tracing::info!(
-                "Dashboard: {} (works once, within 15 minutes; `primer dashboard` prints another link)",
-                admin.sign_in_link()
+                url = %admin.sign_in_link(),
+                hint = "this link works once and expires in 15 minutes; run `primer dashboard` for a new one",
+                "dashboard started"
             );
             Ok(Some(admin))
         }
         Err(StartError::Bind(_, error)) if settings.http.has_default_address => {
             tracing::warn!(
-                "No dashboard and no metrics: cannot listen on {bind}: {error}; --http-bind sets another address"
+                address = %bind,
+                %error,
+                hint = "use `--http-bind` to choose another address",
+                "failed to bind HTTP listener; continuing without dashboard and metrics"
             );
             Ok(None)
         }
-        Err(error) => Err(error).context("the broker did not start: see the table [http] and --http-bind"),
+        Err(error) => {
+            let mut error = report::diagnose(&error.into()).context("failed to start HTTP server");
+            error.hint.get_or_insert_with(|| "check the [http] settings and `--http-bind`".to_owned());
+            Err(error.into())
+        }
     }
 }
 
@@ -35,14 +43,17 @@ pub(super) fn start(broker: &Broker, settings: &Settings) -> anyhow::Result<Opti
 pub(crate) fn policy(started: &Settings, now: &Settings) -> anyhow::Result<Policy> {
     let http = now.http.clone();
     let read = |path: &Path| anyhow::Ok(KeyFile::parse(&ThisMachine.read(path)?)?);
-    let keys =
-        http.keys_file.map(|path| read(&path).with_context(|| format!("the file of API keys {}", path.display())));
+    let keys = http
+        .keys_file
+        .map(|path| read(&path).with_context(|| format!("failed to load API keys from {}", path.display())));
     let roles = http.users.into_iter().zip([Role::Viewer, Role::Operator, Role::Administrator]);
     Ok(Policy {
         users: roles.flat_map(|(names, role)| names.into_iter().map(move |name| (name, role))).collect(),
         keys: keys.transpose()?.unwrap_or_default(),
         hosts: http.hosts,
-        has_open_metrics: http.open_metrics.unwrap_or(started.http.bind.is_some_and(|bind| bind.ip().is_loopback())),
+        has_public_metrics: http
+            .public_metrics
+            .unwrap_or(started.http.bind.is_some_and(|bind| bind.ip().is_loopback())),
         settings: now.effective.entries().map(|(key, entry)| setting(key, entry)).collect(),
     })
 }

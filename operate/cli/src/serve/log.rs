@@ -5,6 +5,7 @@ use std::{io::IsTerminal, time::Duration};
 
 use anyhow::Context;
 use primer_config::Log;
+use primer_diagnostic::Diagnostic;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{layer::SubscriberExt, reload, util::SubscriberInitExt};
 
@@ -32,8 +33,10 @@ pub(super) struct Output {
 pub(super) fn start(log: &Log) -> anyhow::Result<Output> {
     let named = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
     let text = named.as_ref().unwrap_or(&log.level);
-    let filter = parse_filter(text)
-        .with_context(|| format!("{VARIABLE}=`{text}` is not a log filter; examples: info, primer_broker=debug"))?;
+    let filter = parse_filter(text).with_context(|| {
+        Diagnostic::new(format!("invalid log filter {text:?} in {VARIABLE}"))
+            .with_hint("use a level such as `info`, or a filter such as `primer_broker=debug`")
+    })?;
     let (filter, handle) = reload::Layer::new(filter);
     let (output, writer) = NonBlockingBuilder::default().buffered_lines_limit(LINES_MAX).finish(std::io::stderr());
     let lost = output.error_counter();
@@ -67,7 +70,10 @@ impl Output {
             tokio::time::sleep(LOOK_INTERVAL).await;
             let lost = self.lost.dropped_lines();
             if lost > told {
-                tracing::warn!("Dropped {} log lines: the reader of standard error is too slow", lost - told);
+                tracing::warn!(
+                    count = lost - told,
+                    "dropped log lines because standard error is not being read fast enough"
+                );
                 told = lost;
             }
         }

@@ -11,6 +11,7 @@ use primer::{
     },
 };
 use primer_broker::commands::logging::{self, GetLevel, LogLevels, SetLevel};
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::AbortHandle,
@@ -51,7 +52,7 @@ impl Levels {
         // A later directive wins, and parts that a filter does not name keep their level.
         let filter = parse_filter(&format!("{},{}", self.configured, self.present()));
         if let Err(error) = filter.and_then(|filter| Ok(self.handle.reload(filter)?)) {
-            tracing::warn!(%error, "cannot change the log level");
+            tracing::warn!(%error, "failed to change log level");
         }
     }
 }
@@ -77,7 +78,7 @@ impl LogLevel {
         service
     }
 
-    fn answer(&self, call: &AskLevel) -> Result<logging::LogLevel, String> {
+    fn answer(&self, call: &AskLevel) -> Result<logging::LogLevel, Diagnostic> {
         let now = Instant::now();
         if let Some(wanted) = &call.wanted {
             let seconds = within("seconds", wanted.seconds, 600, 1..=24 * 3600)?;
@@ -92,7 +93,7 @@ impl LogLevel {
         logging::LogLevel { level: levels.present().to_owned(), seconds }
     }
 
-    fn set(&self, level: String, end: Instant) -> Result<(), String> {
+    fn set(&self, level: String, end: Instant) -> Result<(), Diagnostic> {
         // A filter would take a misspelt level for the name of a module.
         let is_valid = |part: &str| {
             let (module, level) = part.split_once('=').unwrap_or(("all", part));
@@ -101,7 +102,8 @@ impl LogLevel {
                 && module.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_:".contains(&byte))
         };
         if !level.split(',').all(is_valid) {
-            return Err(format!("the level is one of {}, or a filter such as primer_broker=debug", LEVELS.join(", ")));
+            return Err(Diagnostic::new(format!("invalid log level {level:?}"))
+                .with_hint(format!("use one of {}, or a filter such as `primer_broker=debug`", LEVELS.join(", "))));
         }
         let mut levels = self.0.lock();
         let shared = Arc::clone(&self.0);
@@ -110,7 +112,7 @@ impl LogLevel {
             let mut levels = shared.lock();
             levels.passing.take_if(|(_, known, _)| *known == end);
             levels.apply();
-            tracing::info!("The log level is {} again", levels.present());
+            tracing::info!(filter = levels.present(), "restored configured log level");
         });
         levels.passing.replace((level, end, timer.abort_handle())).iter().for_each(|(.., earlier)| earlier.abort());
         levels.apply();
@@ -127,7 +129,7 @@ struct AskLevel {
 impl Call for AskLevel {
     const CHANNEL: &'static str = "$cluster/logging/level";
     type State = LevelService;
-    type Reply = Result<logging::LogLevel, String>;
+    type Reply = Result<logging::LogLevel, Diagnostic>;
 
     async fn answer(self, service: &Arc<LevelService>) -> Option<Self::Reply> {
         Some(service.log.answer(&self))

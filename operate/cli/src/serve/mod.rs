@@ -46,7 +46,7 @@ const STOP_ROOM: Duration = Duration::from_secs(10);
 /// Options of `primer serve`.
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
-    /// Check the configuration and exit, like `primer config check`.
+    /// Validate the configuration and exit, like `primer config check`.
     #[arg(long)]
     test_config: bool,
     #[command(flatten)]
@@ -72,15 +72,15 @@ pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
     }
     let settings = config::load(&flags)?;
     let log = log::start(&settings.log)?;
-    tracing::info!("Configuration: {}", config::source(&flags));
-    for warning in &settings.warnings {
-        tracing::warn!("{warning}");
+    tracing::info!(source = config::source(&flags), "loaded configuration");
+    for warning in settings.warnings.iter().map(primer_diagnostic::Diagnostic::from) {
+        tracing::warn!(%warning, hint = warning.hint, "configuration warning");
     }
     if let Some(warning) = features::warning(&settings) {
-        tracing::warn!("{warning}");
+        tracing::warn!(%warning, "configuration warning");
     }
     let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start the runtime")?;
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("failed to start async runtime")?;
     let served = runtime.block_on(serve(&settings, &flags, &log));
     runtime.shutdown_timeout(Duration::from_secs(1)); // a look-up of a name cannot be cancelled
     served.map(|()| ExitCode::SUCCESS).map_err(crate::system_service::explain_taken_port)
@@ -89,15 +89,15 @@ pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
 async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Result<()> {
     let begun = Instant::now();
     let process = Process::prepare(settings)?;
-    let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
-    let mut hangup = signal(SignalKind::hangup()).context("cannot listen for SIGHUP")?;
+    let mut terminate = signal(SignalKind::terminate()).context("failed to install SIGTERM handler")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("failed to install SIGINT handler")?;
+    let mut hangup = signal(SignalKind::hangup()).context("failed to install SIGHUP handler")?;
     // Otherwise a limit on the size of files (`ulimit -f`) ends the process. Now the write fails, as on a bad disk.
     let too_large = SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw());
-    let _ignored = signal(too_large).context("cannot listen for SIGXFSZ")?;
+    let _ignored = signal(too_large).context("failed to install SIGXFSZ handler")?;
     let memory = &HookMemory::default();
-    let guard = guard(&settings.access, memory).context("the broker did not start")?;
-    let authority = authority(settings).context("the broker did not start")?;
+    let guard = guard(&settings.access, memory).context("failed to start broker")?;
+    let authority = authority(settings).context("failed to start broker")?;
     let (reload_router, mut reload_requests) = reload::router();
     let mut parts = None;
     let prepare = |bridging: &Bridging| {
@@ -120,8 +120,8 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
     };
     let options = process.options(settings)?;
     let broker =
-        Broker::start_bridging(options, guard.clone(), guard.clone(), prepare).context("the broker did not start")?;
-    let services = parts.context("the broker did not start")?;
+        Broker::start_bridging(options, guard.clone(), guard.clone(), prepare).context("failed to start broker")?;
+    let services = parts.context("failed to start broker")?;
     let _backups = Backups::start(broker.console(), primer_bridge::entry_without_secrets);
     startup_log::tell(settings, &guard, &broker, begun);
     #[cfg(feature = "http")]
@@ -151,14 +151,14 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
     drop(reload_requests); // answers the commands that wait
     let cut = stop(broker, services, in_effect.drain_timeout()).await;
     watchdog.abort();
-    tracing::info!("Stopped; {cut} connections were closed at the timeout");
-    removed.map_err(anyhow::Error::msg)
+    tracing::info!(force_closed_connections = cut, "broker stopped");
+    removed.map_err(anyhow::Error::new)
 }
 
 /// Stops the broker. Returns the number of connections that were cut.
 async fn stop(broker: Broker, services: Services, drain: Duration) -> u64 {
     systemd::tell_stopping(2 * drain + STOP_ROOM); // first the clients, then the bridges
-    tracing::info!("Stopping: clients have up to {} s to receive pending messages", drain.as_secs());
+    tracing::info!(timeout = ?drain, "shutting down; delivering pending messages to clients");
     let last = async {
         if let Some(registry) = &services.registry {
             registry.stop().await;

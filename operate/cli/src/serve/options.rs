@@ -5,6 +5,7 @@ use primer_broker::{
     options::{Bind, ListenerOptions},
 };
 use primer_config::Settings;
+use primer_diagnostic::Diagnostic;
 
 use crate::{machine, operator_socket, systemd};
 
@@ -23,16 +24,20 @@ impl Process {
     pub(super) fn prepare(settings: &Settings) -> anyhow::Result<Self> {
         let connections_max = match machine::raise_descriptor_limit() {
             Ok(limit) => {
-                tracing::debug!(limit, "file descriptors");
+                tracing::debug!(limit, "raised open file limit");
                 machine::connections_within(limit)
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot raise the limit of open files, which limits the connections");
+                tracing::warn!(%error, "failed to raise open file limit; the current limit may restrict connections");
                 usize::MAX
             }
         };
         let operators = operator_socket::default_listener(settings).unwrap_or_else(|error| {
-            tracing::warn!("No socket for operators: {error:#}; configure a Unix listener with `operators = true`");
+            tracing::warn!(
+                error = %format_args!("{error:#}"),
+                hint = "configure a Unix listener with `operators = true`",
+                "failed to create operator socket; continuing without it"
+            );
             None
         });
         Ok(Self { connections_max, given: systemd::given_sockets()?, operators })
@@ -61,8 +66,8 @@ impl Process {
             let is_orphaned = listeners.iter().any(|now| now.bind == before.bind && !is_configured(new, now));
             anyhow::ensure!(
                 !(is_given && is_orphaned),
-                "listener {} has a socket of the service manager: remove the socket from its unit, and restart",
-                before.name
+                Diagnostic::new(format!("cannot remove socket-activated listener {:?}", before.name))
+                    .with_hint("remove the socket from its systemd unit, then restart the broker")
             );
         }
         Ok(listeners)

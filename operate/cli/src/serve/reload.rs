@@ -5,8 +5,6 @@
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
-#[cfg(feature = "http")]
-use anyhow::Context;
 use anyhow::bail;
 use primer::internal::frontend::{CommandError, Router};
 use primer_broker::{
@@ -16,13 +14,14 @@ use primer_broker::{
     commands::config::{KeyChange, Reload, Reloaded},
 };
 use primer_config::{Access, Difference, Flags, Settings};
+use primer_diagnostic::Diagnostic;
 use primer_login::HookMemory;
 use tokio::sync::{mpsc, oneshot};
 
 #[cfg(feature = "http")]
 use super::http;
 use super::{Services, access, log::Output, options::Process, startup_log};
-use crate::{config, systemd};
+use crate::{config, report, systemd};
 
 /// Way back to the caller of the command.
 pub(super) type Reply = oneshot::Sender<Result<Reloaded, CommandError>>;
@@ -110,6 +109,11 @@ impl InEffect {
     }
 }
 
+/// Returns an entry for [`Reloaded::failed`], which has no separate field for hints.
+fn failure(what: &str, error: impl Into<anyhow::Error>) -> String {
+    report::inline(report::diagnose(&error.into()).context(what))
+}
+
 fn key_change(difference: Difference) -> KeyChange {
     KeyChange { key: difference.name, change: difference.says }
 }
@@ -136,33 +140,37 @@ impl Running<'_> {
                 // The rules log their own result.
                 #[cfg(feature = "rules")]
                 for (name, why) in &self.services.mapping.reload().await.failed {
-                    reloaded.failed.push(format!("{name} is not loaded: {why}"));
+                    reloaded.failed.push(format!("failed to load {name}: {why}"));
                 }
             }
-            Err(error) => tracing::error!("{error:#}"),
+            Err(error) => {
+                let Diagnostic { message, hint } = report::diagnose(error);
+                tracing::error!(error = %message, hint, "failed to reload configuration; keeping current settings");
+            }
         }
         startup_log::tell_ready(self.broker);
         if let Some(reply) = reply {
             // The caller may have gone; the log has the outcome.
-            let _ = reply.send(outcome.map_err(|error| format!("{error:#}").into()));
+            let explain = |error| report::diagnose(&error).context("configuration not reloaded").into();
+            let _ = reply.send(outcome.map_err(explain));
         }
     }
 
     /// Reads the configuration and the files that it names, and applies the changes. Blocks on the disk.
     fn apply(&self, in_effect: &mut InEffect) -> anyhow::Result<Reloaded> {
-        const WRONG: &str = "the configuration is wrong and stays as it was";
-        let new = Arc::new(config::load(self.flags).map_err(|error| anyhow::anyhow!("{WRONG}:\n{error}"))?);
+        let new = Arc::new(config::load(self.flags)?);
         check_opening(in_effect.of(Part::Admission), &new, self.guard)?;
         #[cfg(feature = "http")]
-        let policy =
-            self.services.admin.as_ref().map(|_| http::policy(&in_effect.started, &new)).transpose().context(WRONG)?;
+        let policy = self.services.admin.as_ref().map(|_| http::policy(&in_effect.started, &new)).transpose()?;
         let mut reloaded = Reloaded::default();
         self.log.set(&new.log);
         // The limits come first, so that they hold for the first clients of a new listener.
         if !in_effect.changes(Part::Limits, &new).is_empty() {
             match self.set_limits(&new, &mut reloaded) {
                 Ok(()) => reloaded.applied.extend(in_effect.advance(Part::Limits, &new)),
-                Err(error) => reloaded.failed.push(format!("the old limits stay in effect: {error:#}")),
+                Err(error) => {
+                    reloaded.failed.push(failure("failed to apply new limits; keeping current limits", error));
+                }
             }
         }
         if self.change_admission(in_effect.of(Part::Admission), &new, &mut reloaded) {
@@ -179,7 +187,7 @@ impl Running<'_> {
         let since_start = in_effect.started.differences(&new).into_iter();
         reloaded.needs_restart = since_start.filter(|one| !one.is_live).map(key_change).collect();
         reloaded.warnings.extend(self.guard.unused_files());
-        reloaded.warnings.extend(new.warnings.iter().map(ToString::to_string));
+        reloaded.warnings.extend(new.warnings.iter().map(report::inline));
         Ok(reloaded)
     }
 
@@ -187,8 +195,8 @@ impl Running<'_> {
         let sessions = self.broker.set_limits(self.process.options(new)?)?;
         if sessions > 0 {
             reloaded.warnings.push(format!(
-                "{sessions} sessions have more messages than the new limits of their queues allow; each keeps its \
-                 messages and its former limits until its client has taken enough"
+                "{sessions} sessions exceed the new queue limits; they keep their messages and previous limits until \
+                 their backlog drains"
             ));
         }
         if let Some((registry, devices)) = self.services.registry.as_ref().zip(new.devices.as_ref()) {
@@ -204,7 +212,9 @@ impl Running<'_> {
         let change = match listeners.and_then(|listeners| Ok(self.broker.change_listeners(&listeners)?)) {
             Ok(change) => change,
             Err(error) => {
-                reloaded.failed.push(format!("the old listeners and access settings stay in effect: {error:#}"));
+                reloaded
+                    .failed
+                    .push(failure("failed to update listeners; keeping current listeners and access settings", error));
                 // A user who was taken out of a file must not stay because of a port that is in use.
                 self.reload_access(&old.access, reloaded);
                 return false;
@@ -216,7 +226,7 @@ impl Running<'_> {
         change.commit();
         let after = self.broker.entrances();
         for closed in before.iter().filter(|entrance| !after.contains(entrance)) {
-            tracing::info!("Listener {} has closed {}", closed.name, closed.place);
+            tracing::info!(listener = %closed.name, address = %closed.place, "closed listener");
         }
         after
             .iter()
@@ -229,8 +239,8 @@ impl Running<'_> {
         let options = access::options(new, self.memory);
         let loaded = options.and_then(|options| self.guard.reload_with(options).map_err(anyhow::Error::from));
         if let Err(error) = loaded {
-            let what = "cannot reload users and ACLs; the old ones stay in effect, with the old listeners";
-            reloaded.failed.push(format!("{what}: {error:#}"));
+            let what = "failed to reload users and ACLs; keeping current users, ACLs and listeners";
+            reloaded.failed.push(failure(what, error));
             return false;
         }
         self.broker.access_changed();
@@ -240,10 +250,11 @@ impl Running<'_> {
     fn reload_certificates(&self, reloaded: &mut Reloaded) {
         for (listener, outcome) in self.broker.reload_certificates() {
             match outcome {
-                Ok(true) => tracing::info!(listener, "serves new certificates"),
+                Ok(true) => tracing::info!(listener, "reloaded TLS certificates"),
                 Ok(false) => {}
-                Err(error) => reloaded.failed.push(format!(
-                    "listener {listener}: the new certificates cannot be used; the old ones stay in use: {error}"
+                Err(error) => reloaded.failed.push(failure(
+                    &format!("failed to reload certificates of listener {listener:?}; keeping current certificates"),
+                    error,
                 )),
             }
         }
@@ -254,12 +265,12 @@ impl Running<'_> {
         let node = self.broker.node();
         for (pattern, definition) in &new.broker.queues {
             if let Err(error) = node.define(pattern, definition.clone()) {
-                reloaded.failed.push(format!("cannot change the definition of the queues {pattern}: {error}"));
+                reloaded.failed.push(failure(&format!("failed to update queues matching {pattern:?}"), error));
             }
         }
         for (name, definition) in new.broker.logs.iter().filter(|log| !old.broker.logs.contains(log)) {
             if let Err(error) = node.backend().define_log(name, definition.clone()) {
-                reloaded.failed.push(format!("cannot change the definition of the log {name}: {error}"));
+                reloaded.failed.push(failure(&format!("failed to update log {name:?}"), error));
             }
         }
         self.services.bridges.reconfigure(new.bridges.clone());
@@ -267,22 +278,22 @@ impl Running<'_> {
 
     /// Writes the outcome to the log, and the changed keys to the audit trail.
     fn tell(&self, reloaded: &Reloaded, cause: &str) {
-        let mut what = "reload of the configuration".to_owned();
+        let mut what = "configuration reload".to_owned();
         for KeyChange { key, change } in &reloaded.applied {
-            tracing::info!("{key}: {change}");
+            tracing::info!(setting = %key, %change, "applied new setting");
             what = format!("{what}, {key}");
         }
         let actor = Actor { name: cause.into(), peer: (Ipv4Addr::LOCALHOST, 0).into() };
         self.broker.console().note_change(&actor, &what);
-        reloaded.failed.iter().for_each(|error| tracing::error!("{error}"));
+        reloaded.failed.iter().for_each(|error| tracing::error!(%error, "failed to apply part of the configuration"));
         for KeyChange { key, change } in &reloaded.needs_restart {
-            tracing::warn!("{key}: {change}; it needs a restart");
+            tracing::warn!(setting = %key, %change, "new setting requires a restart");
         }
-        reloaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        reloaded.warnings.iter().for_each(|warning| tracing::warn!(%warning, "configuration warning"));
         if reloaded.failed.is_empty() {
-            tracing::info!("Reloaded; {}", self.guard.loaded());
+            tracing::info!(access = self.guard.loaded().to_string(), "reloaded configuration");
         } else {
-            tracing::warn!("Reloaded in part: see the errors above");
+            tracing::warn!("reloaded configuration with errors; some changes were not applied");
         }
     }
 }
@@ -293,20 +304,17 @@ fn check_opening(old: &Settings, new: &Settings, guard: &Guard) -> anyhow::Resul
     let stays_closed = new.asks_for_passwords() || guard.requires_login();
     if old.asks_for_passwords() && !stays_closed && !new.says_allow_anonymous() {
         bail!(
-            "the configuration names no users any more and would admit all clients; the old one stays in effect. To \
-             admit all clients, set access.allow_anonymous = true"
+            Diagnostic::new("new configuration has no users and would allow anonymous access")
+                .with_hint("if this is intended, set `access.allow_anonymous = true`")
         );
     }
     let stays = |name: &str| new.broker.listeners.iter().any(|listener| listener.name == name);
     for (name, before) in old.access.realms.iter().filter(|(name, _)| stays(name)) {
         match new.access.realms.get(name) {
-            None => bail!(
-                "the listener {name} has no access settings of its own any more, and that needs a restart; the old \
-                 configuration stays in effect"
-            ),
+            None => bail!("removing the separate access settings of listener {name:?} requires a restart"),
             Some(after) if before.has_users() && !after.has_users() => bail!(
-                "the listener {name} names no users any more; the old configuration stays in effect. Restart the \
-                 broker if that is wanted"
+                Diagnostic::new(format!("new configuration has no users for listener {name:?}"))
+                    .with_hint("if this is intended, restart the broker")
             ),
             Some(_) => {}
         }

@@ -18,40 +18,45 @@ pub(super) fn tell(settings: &Settings, guard: &Guard, broker: &Broker, begun: I
         let users = if settings.asks_for_passwords() || guard.requires_login() {
             ""
         } else {
-            "; `primer init` sets up passwords and TLS"
+            ", or run `primer init` to set up passwords and TLS"
         };
-        match settings.listeners_of_file() {
-            0 => tracing::info!("Only local clients can connect; --bind 0.0.0.0 admits others{users}"),
-            _ => tracing::info!("Only local clients can connect; set `bind` of a listener to admit others"),
-        }
+        let hint = match settings.listeners_of_file() {
+            0 => format!("use `--bind 0.0.0.0` to accept remote clients{users}"),
+            _ => "set a listener's `bind` address to accept remote clients".to_owned(),
+        };
+        tracing::info!(hint, "accepting local connections only");
     }
-    guard.unused_files().iter().for_each(|warning| tracing::warn!("{warning}"));
+    guard.unused_files().iter().for_each(|warning| tracing::warn!(%warning, "configuration warning"));
     if !broker.console().has_accounts() {
-        tracing::info!("No client is admitted until this node has the users and rules of its cluster");
+        tracing::info!("waiting for users and ACL rules from the cluster before accepting clients");
     }
     match (&settings.broker.data, broker.report()) {
         (Some(data), Some(report)) => crate::data_dir::tell(data, report, begun.elapsed()),
         _ => tracing::info!(
-            "Messages are kept in memory only, up to {} MiB (--memory-limit), and are lost at exit; --data DIR stores \
-             them on disk",
-            settings.broker.node.memory_bytes_max >> 20
+            memory_limit_mib = settings.broker.node.memory_bytes_max >> 20,
+            hint = "use `--data DIR` to store messages on disk",
+            "persistence is disabled; messages will be lost on exit"
         ),
     }
 }
 
 /// Notifies the service manager that the broker serves.
 pub(super) fn tell_ready(broker: &Broker) {
-    crate::systemd::tell_ready(&format!("serves {} listeners", broker.entrances().len()));
+    crate::systemd::tell_ready(&format!("Serving {} listeners", broker.entrances().len()));
 }
 
 /// Logs where a listener serves, and for which clients.
 pub(super) fn tell_entrance(settings: &Settings, guard: &Guard, entrance: &Entrance) {
     if entrance.name == operator_socket::LISTENER {
-        return tracing::info!("Commands of this user need no password at {}", entrance.place);
+        return tracing::info!(path = %entrance.place, "listening on operator socket");
     }
-    let over = if entrance.over.is_empty() { String::new() } else { format!(" over {}", entrance.over) };
-    let who = who(settings, guard, &entrance.name);
-    tracing::info!("MQTT 3.1, 3.1.1 and 5.0{over} on {} ({}), for {who}", entrance.place, entrance.name);
+    tracing::info!(
+        listener = %entrance.name,
+        address = %entrance.place,
+        transport = (!entrance.over.is_empty()).then_some(entrance.over),
+        allows = who(settings, guard, &entrance.name),
+        "listening for MQTT connections"
+    );
 }
 
 /// Describes the clients that a listener accepts.
@@ -63,7 +68,7 @@ fn who(settings: &Settings, guard: &Guard, listener: &str) -> &'static str {
             && options.tls.as_ref().is_some_and(|tls| tls.requires_certificate)
     });
     if options.is_some_and(|options| options.trusts_operators) {
-        return "root and the broker's user with all rights, and other clients as usual";
+        return "root and the broker's user with full access; others authenticate as usual";
     }
     let own = settings.access.realms.get(listener);
     let allow_anonymous = options
@@ -73,8 +78,8 @@ fn who(settings: &Settings, guard: &Guard, listener: &str) -> &'static str {
     let has_users = own.map_or(settings.asks_for_passwords() || guard.requires_login(), AccessFiles::has_users);
     match (is_certified, has_users, allow_anonymous) {
         (true, ..) => "clients with a certificate",
-        (_, true, true) => "anonymous clients, and users with passwords",
-        (_, true, false) => "users with passwords",
+        (_, true, true) => "anonymous clients and authenticated users",
+        (_, true, false) => "authenticated users",
         (_, false, true) => "anonymous clients",
         (_, false, false) => "no clients",
     }

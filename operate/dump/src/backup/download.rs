@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use primer::internal::frontend::CommandError;
 use primer_broker::admin::console::Replies;
+use primer_diagnostic::Diagnostic;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -52,19 +53,22 @@ impl Download {
             }
         }
         Err(CommandError::unavailable(
-            "the nodes did not pause for the backup within the same second: see `primer cluster status`, and try again",
+            Diagnostic::new("failed to take a consistent snapshot: nodes did not pause at the same time")
+                .with_hint("check `primer cluster status`, then try again"),
         ))
     }
 
     /// Returns the next chunk of the file.
-    pub(super) async fn read(&mut self) -> Result<Chunk, String> {
+    pub(super) async fn read(&mut self) -> Result<Chunk, Diagnostic> {
         if self.kept_at.elapsed() >= KEEP_INTERVAL {
             self.kept_at = Instant::now();
             self.tell_all(Step::Keep);
         }
-        let (node, _) = self.nodes.get(self.present).ok_or("the backup was read to its end")?;
-        let chunk = self.read_at(node).await.map_err(|why| format!("the backup has failed at {node}: {why}"));
-        let chunk = chunk.inspect_err(|why| tracing::warn!("No backup was made, because {why}"))?;
+        let (node, _) = self.nodes.get(self.present).ok_or("backup has already been read completely")?;
+        let chunk = self.read_at(node).await.map_err(|error| {
+            tracing::warn!(node = node.as_str(), %error, hint = error.hint, "failed to read store; aborting backup");
+            error.context(format!("failed to back up node {node:?}"))
+        })?;
         let bytes_of = |nodes: usize| self.nodes.iter().take(nodes).map(|(_, bytes)| bytes).sum::<u64>();
         let total_bytes = bytes_of(usize::MAX);
         let read_bytes = bytes_of(self.present) + chunk.read_bytes;
@@ -87,16 +91,22 @@ impl Download {
         let mut names = BTreeSet::new();
         for (node, reply) in by_node {
             if !names.insert(node.clone()) {
-                return Err(format!("two nodes have the name {node}: give each its own with --node").into());
+                return Err(Diagnostic::new(format!("two nodes are named {node:?}"))
+                    .with_hint("give each node a unique name with `--node`")
+                    .into());
             }
             match reply {
                 Ok(Reply::Image { total_bytes }) => self.nodes.push((node, total_bytes)),
                 Ok(_) => self.missing.push(node),
-                Err(why) => return Err(CommandError::unavailable(format!("no backup at {node}: {why}"))),
+                Err(why) => {
+                    return Err(CommandError::unavailable(why.context(format!("failed to back up node {node:?}"))));
+                }
             }
         }
         if self.nodes.is_empty() {
-            return Err("there is no store to back up: the broker runs without --data DIR, or its disk hangs".into());
+            return Err(Diagnostic::new("no store is available to back up")
+                .with_hint("check that the broker runs with `--data DIR` and that its disk is responding")
+                .into());
         }
         Ok(())
     }
@@ -111,7 +121,7 @@ impl Download {
         self.nodes.len() == 1 || self.nodes.iter().all(|(name, _)| has_paused(name))
     }
 
-    async fn read_at(&self, node: &str) -> Result<Chunk, String> {
+    async fn read_at(&self, node: &str) -> Result<Chunk, Diagnostic> {
         let is_alone = self.nodes.len() == 1 && self.missing.is_empty();
         let header = (!is_alone).then(|| PartHeader {
             backup: self.backup.clone(),
@@ -128,11 +138,11 @@ impl Download {
         };
         match reply {
             Reply::Chunk(chunk) => Ok(chunk),
-            _ => Err("its answer is no chunk".to_owned()),
+            _ => Err("unexpected reply to a read request".into()),
         }
     }
 
-    async fn call_patiently(&self, node: &str, call: &PartCall) -> Result<Reply, String> {
+    async fn call_patiently(&self, node: &str, call: &PartCall) -> Result<Reply, Diagnostic> {
         let end = Instant::now() + NODE_TIMEOUT;
         while Instant::now() < end {
             let mut replies = self.parts.console.node().backend().call_others(call, |name| name == node).await;
@@ -141,7 +151,7 @@ impl Download {
             }
             sleep(NODE_RETRY_PAUSE).await;
         }
-        Err("it does not answer any more: see `primer cluster status`, and try again".to_owned())
+        Err(Diagnostic::new("node stopped responding").with_hint("check `primer cluster status`, then try again"))
     }
 
     /// Sends a step to all nodes, without waiting. A node that misses the step gives its image up in time.
@@ -165,7 +175,7 @@ impl Drop for Download {
 }
 
 /// Asks all brokers at once. The reply of the local node comes first.
-async fn ask_all(parts: &Arc<Parts>, call: PartCall) -> Replies<Result<Reply, String>> {
+async fn ask_all(parts: &Arc<Parts>, call: PartCall) -> Replies<Result<Reply, Diagnostic>> {
     // Only a call to a single node can fail.
     parts.console.node().backend().gather(call, parts, None).await.unwrap_or_default()
 }

@@ -11,6 +11,7 @@ use primer::internal::{
     storage::{Image, ImageHandle},
 };
 use primer_broker::admin::console::Console;
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Mutex, mpsc},
@@ -75,7 +76,7 @@ pub(super) enum Reply {
 impl Call for PartCall {
     const CHANNEL: &'static str = "$cluster/backup";
     type State = Parts;
-    type Reply = Result<Reply, String>;
+    type Reply = Result<Reply, Diagnostic>;
 
     async fn answer(self, parts: &Arc<Parts>) -> Option<Self::Reply> {
         Some(Arc::clone(parts).carry_out(self).await)
@@ -114,7 +115,7 @@ impl Parts {
         Self { console, redact, running: Slots::default() }
     }
 
-    pub(super) async fn carry_out(self: Arc<Self>, PartCall { backup, step }: PartCall) -> Result<Reply, String> {
+    pub(super) async fn carry_out(self: Arc<Self>, PartCall { backup, step }: PartCall) -> Result<Reply, Diagnostic> {
         match step {
             Step::Sync => in_time(self.sync()).await.map(|()| Reply::Done),
             Step::TakeImage { nodes } if !nodes.contains(&self.console.node_name()) => Ok(Reply::NoImage),
@@ -143,12 +144,12 @@ impl Parts {
         let _ = node.sync().await;
     }
 
-    async fn take_image(&self, backup: &str) -> Result<Reply, String> {
+    async fn take_image(&self, backup: &str) -> Result<Reply, Diagnostic> {
         let node = self.console.node().clone();
         let pause = if node.cluster().is_some() { PAUSE_MAX } else { Duration::ZERO };
         let taken = spawn_blocking(move || node.backend().storage().map(|storage| storage.store().image(pause))).await;
         let Some(taken) = taken.map_err(|error| error.to_string())? else { return Ok(Reply::NoImage) };
-        let (image, handle) = taken.map_err(|error| format!("cannot read the store: {error}"))?;
+        let (image, handle) = taken.map_err(|error| format!("failed to snapshot store: {error}"))?;
         let (_, total_bytes) = handle.progress();
         let dumping = Mutex::new(Dumping { image: Some(image), ..Dumping::default() });
         self.running.insert(backup, Part { handle, time: SystemTime::now(), dumping })?;
@@ -157,7 +158,7 @@ impl Parts {
 }
 
 impl Part {
-    async fn read(&self, offset: u64, terms: Terms<'static>) -> Result<Chunk, String> {
+    async fn read(&self, offset: u64, terms: Terms<'static>) -> Result<Chunk, Diagnostic> {
         let mut dumping = self.dumping.lock().await;
         if let Some(image) = dumping.image.take() {
             let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
@@ -165,10 +166,11 @@ impl Part {
         }
         match &dumping.last {
             Some((at, chunk)) if *at == offset => return Ok(chunk.clone()),
-            Some((at, _)) if *at > offset => return Err("the chunk was read before".to_owned()),
+            Some((at, _)) if *at > offset => return Err("backup chunk has already been read".into()),
             _ => {}
         }
-        let (chunks, task) = dumping.output.as_mut().ok_or("the part was read to its end")?;
+        let (chunks, task) =
+            dumping.output.as_mut().ok_or("this node's backup data has already been read completely")?;
         let (data, outcome) = match timeout(CHUNK_WAIT, chunks.recv()).await {
             Ok(Some(data)) => (data, None),
             Ok(None) => (Vec::new(), Some(task.await)),
@@ -181,7 +183,7 @@ impl Part {
         // The dump takes an abandoned image for a damaged store, so the error of the image comes first.
         self.handle.check().map_err(|error| error.to_string())?;
         let outcome = outcome.transpose().map_err(|error| error.to_string())?;
-        let left_out = outcome.transpose().map_err(|error| with_sources(&error))?.unwrap_or(0);
+        let left_out = outcome.transpose().map_err(Diagnostic::from)?.unwrap_or(0);
         let has_news = is_last || !data.is_empty();
         let (read_bytes, total_bytes) = self.handle.progress();
         let chunk = Chunk { data: Base64(data.into()), is_last, read_bytes, total_bytes, left_out };
@@ -192,8 +194,10 @@ impl Part {
     }
 }
 
-async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, String> {
-    timeout(DISK_TIMEOUT, work).await.map_err(|_| "the disk finishes no write: check it".to_owned())
+async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, Diagnostic> {
+    timeout(DISK_TIMEOUT, work)
+        .await
+        .map_err(|_| Diagnostic::new("timed out waiting for a disk write").with_hint("check the disk for errors"))
 }
 
 /// Returns the number of records that are left out.
@@ -202,11 +206,6 @@ fn write_dump(mut image: Image, terms: Terms<'_>, sender: mpsc::Sender<Vec<u8>>)
     let dumped = dump::write(&mut image, terms, &mut out, &mut |_| {})?;
     out.finish().map_err(DumpError::Write)?;
     Ok(dumped.left_out)
-}
-
-fn with_sources(error: &(dyn std::error::Error + 'static)) -> String {
-    let all = std::iter::successors(Some(error), |error| error.source());
-    all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// Output that blocks while the reader is behind.

@@ -6,6 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use primer_diagnostic::Diagnostic;
 use tokio::time::{Instant, sleep_until};
 
 use super::limits::{BACKUPS_MAX, READER_TIMEOUT};
@@ -23,10 +24,11 @@ impl<T> Default for Slots<T> {
 }
 
 impl<T: Send + Sync + 'static> Slots<T> {
-    pub(super) fn insert(&self, id: &str, value: T) -> Result<(), String> {
+    pub(super) fn insert(&self, id: &str, value: T) -> Result<(), Diagnostic> {
         let mut map = self.0.lock();
         if map.len() >= BACKUPS_MAX {
-            return Err(format!("{BACKUPS_MAX} backups are running: try again in a minute, or when one has ended"));
+            return Err(Diagnostic::new(format!("concurrent backup limit reached ({BACKUPS_MAX})"))
+                .with_hint("wait for a running backup to finish, then try again"));
         }
         map.insert(id.to_owned(), (Arc::new(value), Instant::now() + READER_TIMEOUT));
         primer::internal::system::spawn(expire(Arc::downgrade(&self.0), id.to_owned()));
@@ -34,9 +36,12 @@ impl<T: Send + Sync + 'static> Slots<T> {
     }
 
     /// Returns a value, and postpones its end.
-    pub(super) fn get(&self, id: &str) -> Result<Arc<T>, String> {
+    pub(super) fn get(&self, id: &str) -> Result<Arc<T>, Diagnostic> {
         let mut map = self.0.lock();
-        let (value, end) = map.get_mut(id).ok_or("the backup has ended, or was not read for a minute: begin anew")?;
+        let (value, end) = map.get_mut(id).ok_or_else(|| {
+            Diagnostic::new("backup not found: it has finished, or expired after a minute of inactivity")
+                .with_hint("start a new backup")
+        })?;
         *end = Instant::now() + READER_TIMEOUT;
         Ok(Arc::clone(value))
     }

@@ -18,11 +18,13 @@
 //! Fields of 8 bytes have the byte order of the machine that wrote the file, and all others are big-endian. Times are
 //! seconds since 1970, and 0 stands for none. The file has no checksum.
 //!
-//! A file is rejected only if the boundaries of its chunks are lost. A chunk with invalid contents is skipped and reported.
+//! A file is rejected only if the boundaries of its chunks are lost. A chunk with invalid contents is skipped and
+//! reported.
 
 use std::collections::BTreeMap;
 
 use primer_core::{text, topic};
+use primer_diagnostic::Hint;
 use primer_mqtt::{codec::properties, limits::VARINT_MAX};
 
 use crate::format::Properties;
@@ -38,23 +40,16 @@ const SUBSCRIPTION_IDENTIFIER: u8 = 0x0B;
 #[non_exhaustive]
 pub enum DatabaseError {
     /// The file is something else.
-    #[error("not a mosquitto database\nhint: see persistence_location and persistence_file in mosquitto.conf")]
+    #[error("not a mosquitto database")]
     NoDatabase,
     /// The file belongs to the persistence plugin of mosquitto 2.1.
-    #[error(
-        "this is an SQLite database, which mosquitto must convert first\n\
-         hint: while mosquitto is running, add `persistence true` to mosquitto.conf, send it SIGHUP, and then stop it. \
-         Import the mosquitto.db that it writes. Remove the line before you start mosquitto again"
-    )]
+    #[error("SQLite databases cannot be imported directly")]
     Sqlite,
     /// The file is older or newer than the known formats.
-    #[error(
-        "unsupported database format {0}: Primer reads 5 and 6 (mosquitto 1.6 to 2.1)\n\
-         hint: mosquitto 2 upgrades an older database when you start and stop it"
-    )]
+    #[error("unsupported database format {0} (supported formats are 5 and 6, from mosquitto 1.6 to 2.1)")]
     UnknownFormat(u32),
     /// The file is truncated or corrupt.
-    #[error("the database is damaged at byte {offset}: {what}\nhint: use a backup, or let mosquitto write it again")]
+    #[error("database is corrupt at byte {offset}: {what}")]
     Damaged {
         /// Offset of the chunk.
         offset: usize,
@@ -133,6 +128,21 @@ pub(super) enum Phase {
     Released,
     /// The client has published the message at QoS 2, and has not released it. No subscriber has it yet.
     Incoming,
+}
+
+impl Hint for DatabaseError {
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::NoDatabase => "check `persistence_location` and `persistence_file` in mosquitto.conf",
+            Self::Sqlite => {
+                "while mosquitto is running, add `persistence true` to mosquitto.conf, send it SIGHUP, then stop it \
+                 and import the mosquitto.db that it writes; remove the line before you start mosquitto again"
+            }
+            Self::UnknownFormat(_) => "to upgrade an older database, start and stop mosquitto 2",
+            Self::Damaged { .. } => "restore the file from a backup, or let mosquitto write it again",
+        };
+        Some(hint.to_owned())
+    }
 }
 
 /// Result of reading a part of a chunk. The error describes the problem.

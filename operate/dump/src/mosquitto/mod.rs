@@ -155,11 +155,11 @@ fn duplicates_warning(bridge: &str, client_id: &str, session: &file::Session<'_>
     let is_exchange =
         |delivery: &Delivery| delivery.qos == 2 && matches!(delivery.phase, Phase::Sent | Phase::Released);
     let reason = if imported > 0 && !session.deliveries.is_empty() {
-        format!("it has several sessions with messages, among them {client_id:?}")
+        format!("multiple sessions have queued messages, including {client_id:?}")
     } else {
-        session.deliveries.iter().any(is_exchange).then(|| "some were in flight at QoS 2".to_owned())?
+        session.deliveries.iter().any(is_exchange).then(|| "QoS 2 messages were in flight".to_owned())?
     };
-    Some(format!("the bridge {bridge} may send messages twice: {reason}"))
+    Some(format!("bridge {bridge:?} may send duplicate messages: {reason}"))
 }
 
 fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -> Session<'static> {

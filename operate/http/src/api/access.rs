@@ -1,5 +1,7 @@
 //! Users and ACL rules of MQTT clients, through the commands of `$CONTROL/access/v1`.
 
+use std::collections::BTreeMap;
+
 use axum::{
     Extension, Json,
     extract::{Path, Query},
@@ -9,9 +11,12 @@ use primer_broker::commands::access::{
     Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
     GetAccess, GetRights, Preset, RemoveAclRule, SetPassword, SetRequirement, SetRights,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-use super::routes::{Routes, routes};
+use super::{
+    permission_sets::{self, PermissionSet},
+    routes::{Routes, routes},
+};
 use crate::{app::AppState, error::Answer, guard::Audit, options::Role};
 
 pub(super) fn add(all: &mut Routes) {
@@ -31,13 +36,23 @@ pub(super) fn add(all: &mut Routes) {
     );
 }
 
-/// Lists the users and the ACL rules in force.
-#[utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = AccountList)))]
-async fn get_access(app: AppState) -> Answer<AccountList> {
-    app.call(GetAccess {}).await
+/// Users and ACL rules that are active on this node.
+#[derive(Serialize, utoipa::ToSchema)]
+struct Accounts {
+    #[serde(flatten)]
+    list: AccountList,
+    /// Permission set of each user whose allow rules match one exactly, by user name.
+    permission_sets: BTreeMap<String, PermissionSet>,
 }
 
-/// Says what somebody may do, with the rule that decides.
+/// Lists the users, their permission sets, and the active ACL rules.
+#[utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = Accounts)))]
+async fn get_access(app: AppState) -> Answer<Accounts> {
+    let Json(list) = app.call(GetAccess {}).await?;
+    app.walk(|_| Json(Accounts { permission_sets: permission_sets::by_user(&list.rules), list })).await
+}
+
+/// Returns the effective permissions of a user, and the rule that applies to a given topic.
 #[utoipa::path(
     get,
     path = "/api/v5/access/rights",
@@ -48,7 +63,7 @@ async fn get_rights(app: AppState, Query(request): Query<GetRights>) -> Answer<E
     app.call(request).await
 }
 
-/// Creates a user at all nodes.
+/// Creates a user on all nodes.
 #[utoipa::path(
     post,
     path = "/api/v5/access/users",
@@ -56,8 +71,8 @@ async fn get_rights(app: AppState, Query(request): Query<GetRights>) -> Answer<E
     responses((status = 200, body = AccessChanged))
 )]
 async fn create_user(app: AppState, Json(request): Json<CreateUser>) -> impl IntoResponse {
-    let rights = request.rights.map(|preset| format!(" {preset:?}").to_lowercase()).unwrap_or_default();
-    (Extension(Audit::Detail(format!("{}{rights}", request.name))), app.call(request).await)
+    let preset = request.permissions.map(|preset| format!(" {preset:?}").to_lowercase()).unwrap_or_default();
+    (Extension(Audit::Detail(format!("{}{preset}", request.name))), app.call(request).await)
 }
 
 /// Either a password or its hash.
@@ -65,11 +80,11 @@ async fn create_user(app: AppState, Json(request): Json<CreateUser>) -> impl Int
 #[serde(deny_unknown_fields)]
 struct NewPassword {
     password: Option<String>,
-    /// Hash as in a password file.
+    /// Password hash, in the format of a password file.
     password_hash: Option<String>,
 }
 
-/// Changes the password of a user.
+/// Changes a user's password.
 #[utoipa::path(
     put,
     path = "/api/v5/access/users/{name}",
@@ -78,20 +93,20 @@ struct NewPassword {
 )]
 async fn set_password(app: AppState, Path(name): Path<String>, Json(new): Json<NewPassword>) -> Answer<AccessChanged> {
     let NewPassword { password, password_hash } = new;
-    app.call(SetPassword(CreateUser { name, password, password_hash, rights: None, topic: None })).await
+    app.call(SetPassword(CreateUser { name, password, password_hash, permissions: None, topic: None })).await
 }
 
-/// Set of permissions for a user.
+/// Permission set to assign to a user.
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewRights {
-    rights: Preset,
+    permissions: Preset,
     /// Topic that the device uses, for a set that is limited to one device. Defaults to the user name, or to
     /// `zigbee2mqtt` for that set.
     topic: Option<String>,
 }
 
-/// Replaces all rules that grant a user access with a set of permissions. Rules that deny access are kept.
+/// Replaces a user's allow rules with a permission set. Deny rules are kept.
 #[utoipa::path(
     put,
     path = "/api/v5/access/users/{name}/rights",
@@ -99,12 +114,12 @@ struct NewRights {
     responses((status = 200, body = AccessChanged))
 )]
 async fn set_rights(app: AppState, Path(name): Path<String>, Json(new): Json<NewRights>) -> impl IntoResponse {
-    let NewRights { rights, topic } = new;
-    let detail = Audit::Detail(format!("{rights:?}").to_lowercase());
-    (Extension(detail), app.call(SetRights { name, rights, topic }).await)
+    let NewRights { permissions, topic } = new;
+    let detail = Audit::Detail(format!("{permissions:?}").to_lowercase());
+    (Extension(detail), app.call(SetRights { name, permissions, topic }).await)
 }
 
-/// Deletes a user with its rights, and disconnects the user's clients at all nodes.
+/// Deletes a user and their ACL rules, and disconnects their clients from all nodes.
 #[utoipa::path(
     delete, path = "/api/v5/access/users/{name}", responses((status = 200, body = AccessChanged))
 )]
@@ -112,7 +127,7 @@ async fn delete_user(app: AppState, Path(name): Path<String>) -> Answer<AccessCh
     app.call(DeleteUser { name }).await
 }
 
-/// Adds an ACL rule at all nodes.
+/// Adds an ACL rule on all nodes.
 #[utoipa::path(
     post,
     path = "/api/v5/access/rules",
@@ -123,7 +138,7 @@ async fn add_acl_rule(app: AppState, Json(rule): Json<AclRule>) -> impl IntoResp
     (Extension(Audit::Detail(rule.to_string())), app.call(AddAclRule(rule)).await)
 }
 
-/// Removes the ACL rule that has exactly these fields.
+/// Deletes the ACL rule that matches all parameters exactly.
 #[utoipa::path(
     delete,
     path = "/api/v5/access/rules",
@@ -139,7 +154,7 @@ async fn remove_acl_rule(app: AppState, Query(rule): Query<AclRule>) -> impl Int
     (Extension(Audit::Detail(rule.to_string())), app.call(RemoveAclRule(rule)).await)
 }
 
-/// Makes a login or a rule necessary for all clients, or ends that.
+/// Enables or disables mandatory authentication or ACL enforcement for all clients.
 #[utoipa::path(
     put,
     path = "/api/v5/access/requirement",

@@ -22,8 +22,8 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Scope {
-    /// Name of one node, in place of the whole cluster. The header `x-missing-nodes` of an answer about the cluster
-    /// names the nodes that have not answered.
+    /// Restricts the response to one node. By default, it covers the whole cluster, and the `x-missing-nodes` header
+    /// lists any nodes that did not respond.
     pub(super) node: Option<String>,
 }
 

@@ -33,11 +33,13 @@ pub(super) fn add(all: &mut Routes) {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct BackupOptions {
-    /// True to include the identity of the node, the secret of its cluster, and the passwords of bridges.
+    /// Whether to include the node identity, the cluster secret and bridge passwords.
     with_secrets: Option<bool>,
 }
 
-/// Returns a backup of all nodes for `primer restore`. The header `x-missing-nodes` names nodes that it lacks.
+/// Downloads a backup of all nodes for use with `primer restore`.
+///
+/// The `x-missing-nodes` header lists any nodes that are not included.
 #[utoipa::path(
     get, path = "/api/v5/backup", params(BackupOptions),
     responses((status = 200, body = String, content_type = "application/gzip"))

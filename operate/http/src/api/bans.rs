@@ -9,7 +9,7 @@ use primer_broker::bans::{self, Ban, BanKind};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    pagination::{Page, Paging, read_time, time},
+    pagination::{Page, Paging, cut, read_time, time},
     routes::{Routes, routes},
 };
 use crate::{
@@ -32,7 +32,7 @@ struct Banned {
     by: String,
     reason: String,
     at: String,
-    /// RFC 3339, or `infinity`.
+    /// Expiry time in RFC 3339 format, or `infinity`.
     until: String,
 }
 
@@ -49,7 +49,7 @@ impl From<Ban> for Banned {
     }
 }
 
-/// Seconds since 1970, RFC 3339, or `infinity`.
+/// Expiry time: a Unix timestamp in seconds, an RFC 3339 timestamp, or `infinity`.
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(untagged)]
 enum Until {
@@ -67,7 +67,7 @@ struct NewBan {
 }
 
 fn canonical(kind: BanKind, who: &str) -> Result<String, ApiError> {
-    kind.canonical(who).map_err(|wanted| ApiError::bad(format!("`who` is to be {wanted}")))
+    kind.canonical(who).map_err(|wanted| ApiError::bad(format!("`who` must be {wanted}, got {:?}", cut(who))))
 }
 
 /// Operators ban single clients. The ban of a user or an address can shut out many, and needs an administrator.
@@ -82,7 +82,7 @@ async fn set(app: &App, kind: BanKind, who: String, ban: Option<Ban>) -> Done {
     app.synced().await
 }
 
-/// Lists the bans in force.
+/// Lists the active bans.
 #[utoipa::path(
     get, path = "/api/v5/banned", params(Paging), responses((status = 200, body = Page<Banned>))
 )]
@@ -90,7 +90,7 @@ async fn list_bans(app: AppState, paging: Query<Paging>) -> Answer<Page<Banned>>
     app.walk(move |console| Json(paging.of(bans::all(console.node()), Banned::from))).await
 }
 
-/// Bans and disconnects a client, a user or an address, at all nodes. Operators may only ban a `clientid`.
+/// Bans and disconnects a client, user or IP address on all nodes. Operators can only ban by `clientid`.
 #[utoipa::path(
     post, path = "/api/v5/banned", request_body = NewBan, responses((status = 200, body = Banned))
 )]
@@ -109,10 +109,15 @@ async fn create_ban(
         _ => None,
     };
     if until_unix_ms.is_some_and(|until| until <= at_unix_ms) {
-        return Err(ApiError::bad(format!("`until` is over: the broker's time is {}", time(at_unix_ms))));
+        return Err(ApiError::bad(format!(
+            "`until` must be in the future (the broker's clock reads {})",
+            time(at_unix_ms)
+        )));
     }
     if bans::get(app.console.node(), kind, &who).is_some() {
-        return Err(ApiError::exists("the ban exists: lift it first"));
+        return Err(
+            ApiError::exists(format!("{:?} is already banned", cut(&who))).with_hint("delete the existing ban first")
+        );
     }
     let ban = Ban {
         kind,
@@ -126,11 +131,11 @@ async fn create_ban(
     Ok((Extension(Audit::Detail(who)), Json(Banned::from(ban))))
 }
 
-/// Lifts a ban. Operators may only lift the ban of a `clientid`.
+/// Deletes a ban. Operators can only delete `clientid` bans.
 #[utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204)))]
 async fn delete_ban(app: AppState, caller: Extension<Caller>, Path((kind, who)): Path<(BanKind, String)>) -> Done {
     check_role(&caller, kind)?;
     let ban = bans::get(app.console.node(), kind, &canonical(kind, &who)?)
-        .ok_or_else(|| ApiError::missing("there is no such ban"))?;
+        .ok_or_else(|| ApiError::missing(format!("ban for {:?} not found", cut(&who))))?;
     set(&app, kind, ban.who, None).await
 }

@@ -49,7 +49,7 @@ pub(super) fn add(all: &mut Routes) {
 struct BridgeRow {
     /// `mqtt` or `http`.
     r#type: &'static str,
-    /// State in the words of EMQX: `connected`, `connecting`, `disconnected` or `stopped`.
+    /// EMQX-compatible status: `connected`, `connecting`, `disconnected` or `stopped`.
     status: &'static str,
     enable: bool,
     #[serde(flatten)]
@@ -71,14 +71,14 @@ impl BridgeRow {
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct BridgeMetrics {
-    /// Counters of this node under the names of EMQX.
+    /// This node's counters, with EMQX-compatible names.
     metrics: BTreeMap<&'static str, u64>,
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Retrying {
-    /// True to return the dead letters to the outbox as well.
+    /// Whether to also move dead letters back to the outbox.
     dead_letters: Option<bool>,
 }
 
@@ -87,7 +87,7 @@ fn bare(id: &str) -> String {
     id.strip_prefix("mqtt:").or_else(|| id.strip_prefix("http:")).unwrap_or(id).to_owned()
 }
 
-/// Lists the bridges by name, with the counters of all nodes.
+/// Lists bridges, sorted by name, with counters aggregated across all nodes.
 #[utoipa::path(
     get, path = "/api/v5/bridges", params(Scope), responses((status = 200, body = Vec<BridgeRow>))
 )]
@@ -99,7 +99,7 @@ async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<B
     Ok(Gathered { body: list.bridges.into_iter().map(BridgeRow::of).collect(), missing: list.missing })
 }
 
-/// Returns a bridge, with the counters of all nodes.
+/// Returns a bridge, with counters aggregated across all nodes.
 #[utoipa::path(
     get, path = "/api/v5/bridges/{name}", params(Scope), responses((status = 200, body = BridgeDetails))
 )]
@@ -116,7 +116,7 @@ async fn get_bridge(
     Ok(Gathered { missing: bridge.missing.clone(), body: bridge })
 }
 
-/// Returns the counters of a bridge in the form for emqx-exporter.
+/// Returns a bridge's metrics in the format that emqx-exporter expects.
 #[utoipa::path(
     get, path = "/api/v5/bridges/{name}/metrics", responses((status = 200, body = BridgeMetrics))
 )]
@@ -145,7 +145,7 @@ async fn create_bridge(app: AppState, Json(new): Json<CreateBridge>) -> Result<i
     Ok((StatusCode::CREATED, Extension(Audit::Detail(new.name.clone())), app.call(new).await?))
 }
 
-/// Changes the given keys of a definition. `null` stands for the default.
+/// Updates the given fields of a bridge. Set a field to `null` to restore its default.
 #[utoipa::path(
     put,
     path = "/api/v5/bridges/{name}",
@@ -156,25 +156,25 @@ async fn update_bridge(app: AppState, name: Path<String>, keys: Json<Map<String,
     app.call(UpdateBridge { name: bare(&name), definition: keys.0 }).await
 }
 
-/// Deletes a bridge. Lanes with messages stay as queues.
+/// Deletes a bridge. Lanes that still contain messages are kept as queues.
 #[utoipa::path(delete, path = "/api/v5/bridges/{name}", responses((status = 204)))]
 async fn delete_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(DeleteBridge { name: bare(&name) }).await
 }
 
-/// Closes the connection. The outbox keeps filling.
+/// Pauses a bridge and closes its connection. Messages continue to accumulate in the outbox.
 #[utoipa::path(post, path = "/api/v5/bridges/{name}/pause", responses((status = 204)))]
 async fn pause_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(PauseBridge { name: bare(&name) }).await
 }
 
-/// Lets a paused bridge connect again.
+/// Resumes a paused bridge.
 #[utoipa::path(post, path = "/api/v5/bridges/{name}/resume", responses((status = 204)))]
 async fn resume_bridge(app: AppState, name: Path<String>) -> Done {
     app.run(ResumeBridge { name: bare(&name) }).await
 }
 
-/// Ends the backoff, so that the next attempt is made at once.
+/// Retries the connection immediately, skipping the backoff delay.
 #[utoipa::path(
     post, path = "/api/v5/bridges/{name}/retry", params(Retrying),
     responses((status = 200, body = BridgeRetried))
@@ -184,7 +184,7 @@ async fn retry_bridge(app: AppState, name: Path<String>, query: Query<Retrying>)
     Ok(Json(answer.outcome))
 }
 
-/// Puts the retained messages of the outgoing topics into the outbox again.
+/// Resends all retained messages that match the bridge's outgoing topics.
 #[utoipa::path(
     post, path = "/api/v5/bridges/{name}/sync", responses((status = 200, body = BridgeSynced))
 )]
@@ -192,7 +192,7 @@ async fn sync_bridge(app: AppState, name: Path<String>) -> Answer<BridgeSynced> 
     Ok(Json(app.call(SyncBridge { name: bare(&name) }).await?.0.outcome))
 }
 
-/// Tries each address, without disturbing the bridge's connection. A failed step is no error of the request.
+/// Tests each remote address without affecting the current connection. Returns 200 even if a check fails.
 #[utoipa::path(
     post, path = "/api/v5/bridges/{name}/test", responses((status = 200, body = BridgeTrial))
 )]

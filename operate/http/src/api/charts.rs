@@ -45,7 +45,8 @@ impl Call for GetChart {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Latest {
-    /// Seconds: an hour by default, and up to a day. Points are 10 seconds apart, and beyond an hour 2 minutes.
+    /// Time range in seconds (default 3600, maximum 86400). The resolution is 10 seconds for ranges of up to an hour,
+    /// and 2 minutes for longer ones.
     latest: Option<u64>,
 }
 
@@ -58,32 +59,47 @@ impl Latest {
 async fn gather(app: &Arc<App>, scope: &Scope, request: GetChart) -> ClusterAnswer<Slots> {
     let subject = request.subject;
     let Replies { by_node, missing } = scope.ask(app, request).await?;
+    let by_node: Vec<Slots> = by_node.into_iter().map(|(_, slots)| slots).collect();
+    Ok(Gathered { body: merge(subject, &by_node, !missing.is_empty()), missing })
+}
+
+/// Combines the slots of several nodes.
+///
+/// A node reports zeros for activity that took place on another node, such as that of a queue with a different leader.
+/// Zeros are therefore only trustworthy if every node has data for the slot. Otherwise the slot is left as a gap.
+fn merge(subject: Subject, by_node: &[Slots], has_missing_nodes: bool) -> Slots {
     let mut all = Slots::new();
-    for (end_unix_ms, part) in by_node.into_iter().flat_map(|(_, slots)| slots) {
-        let slot = all.entry(end_unix_ms).or_default();
+    for (end_unix_ms, part) in by_node.iter().flatten() {
+        let slot = all.entry(*end_unix_ms).or_default();
         slot.interval_ms = slot.interval_ms.max(part.interval_ms);
         slot.values = subject.join(slot.values, part.values);
     }
-    Ok(Gathered { body: all, missing })
+    all.retain(|end_unix_ms, Slot { values, .. }| {
+        // A node's own session counts say nothing about the traffic on other nodes.
+        let has_levels = subject != Subject::Node && values.levels != [0; 3];
+        let is_complete = !has_missing_nodes && by_node.iter().all(|slots| slots.contains_key(end_unix_ms));
+        is_complete || has_levels || values.counts != [0; 3]
+    });
+    all
 }
 
-/// Messages during an interval, and the state at the end.
+/// Message counts for one interval, and gauge values at the end of it.
 #[derive(Serialize, utoipa::ToSchema)]
 struct Point {
-    /// End in milliseconds since 1970.
+    /// End of the interval, as a Unix timestamp in milliseconds.
     time_stamp: u64,
     interval_ms: u64,
     received: u64,
     sent: u64,
     dropped: u64,
-    /// Sessions.
+    /// Number of sessions, including offline ones.
     connections: u64,
-    /// Connected clients.
+    /// Number of connected clients.
     live_connections: u64,
     subscriptions: u64,
 }
 
-/// Returns the history of the messages, oldest first. The newest point is 10 to 20 seconds old.
+/// Returns message traffic over time, oldest first. The latest data point is 10 to 20 seconds old.
 #[utoipa::path(
     get, path = "/api/v5/monitor", params(Latest, Scope), responses((status = 200, body = Vec<Point>))
 )]
@@ -98,21 +114,23 @@ async fn get_history(app: AppState, query: Query<Latest>, scope: Query<Scope>) -
     Ok(Gathered { body: body.into_iter().map(point).collect(), missing })
 }
 
-/// Point of a chart.
+/// Data point in a time series.
 #[derive(Serialize, utoipa::ToSchema)]
 struct ChartPoint {
-    /// End in milliseconds since 1970.
+    /// End of the interval, as a Unix timestamp in milliseconds.
     time_stamp: u64,
     interval_ms: u64,
-    /// Numbers of events during the interval, by name.
+    /// Event counts for the interval, by name.
     counts: BTreeMap<&'static str, u64>,
-    /// State at the end, by name.
+    /// Gauge values at the end of the interval, by name.
     levels: BTreeMap<&'static str, u64>,
 }
 
-/// Returns the chart of a queue, a log, a bridge or a rule, oldest first. The newest point is 10 to 20 seconds old.
+/// Returns the time series of a queue, log, bridge or rule, oldest first.
 ///
-/// `kind` is `queue`, `log`, `bridge` or `rule`. A chart outlasts its subject, so an unknown name has zeros.
+/// `kind` is `queue`, `log`, `bridge` or `rule`. The latest data point is 10 to 20 seconds old. History is kept after
+/// deletion, so an unknown name returns zeros. An interval is omitted if a node has no data for it and the other nodes
+/// recorded no activity.
 #[utoipa::path(
     get,
     path = "/api/v5/charts/{kind}/{name}",
@@ -135,4 +153,25 @@ async fn get_chart(
         levels: levels.iter().copied().zip(values.levels).collect(),
     };
     Ok(Gathered { body: body.into_iter().map(point).collect(), missing })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::monitor::readings::Values;
+
+    fn slots(counts: &[(u64, u64)]) -> Slots {
+        let slot = |count| Slot { interval_ms: 1, values: Values { counts: [count, 0, 0], levels: [0; 3] } };
+        counts.iter().map(|(end, count)| (*end, slot(*count))).collect()
+    }
+
+    /// Regression: once a queue's leader was killed, its history was replaced by the zeros of the other node.
+    #[test]
+    fn history_of_killed_node_is_a_gap() {
+        let survivor = || slots(&[(1, 0), (2, 0), (3, 5), (4, 0)]);
+        let while_down = merge(Subject::Queue, &[survivor()], true);
+        assert_eq!(Vec::from_iter(while_down.into_keys()), [3]);
+        let after_restart = merge(Subject::Queue, &[survivor(), slots(&[(1, 7), (4, 0)])], false);
+        assert_eq!(Vec::from_iter(after_restart.into_keys()), [1, 3, 4]);
+    }
 }

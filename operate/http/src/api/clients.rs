@@ -36,7 +36,7 @@ pub(super) fn add(all: &mut Routes) {
     );
 }
 
-/// Session with its client. With `fields`, only the named fields are present.
+/// MQTT client and its session. If `fields` is specified, only those fields are included.
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(default)]
 pub(super) struct Client {
@@ -108,9 +108,9 @@ enum ConnState {
 struct Filter {
     clientid: Option<String>,
     username: Option<String>,
-    /// Part of the client identifier.
+    /// Substring of the client ID.
     like_clientid: Option<String>,
-    /// Part of the user name.
+    /// Substring of the user name.
     like_username: Option<String>,
     #[param(value_type = Option<String>)]
     ip_address: Option<IpAddr>,
@@ -118,12 +118,12 @@ struct Filter {
     conn_state: Option<ConnState>,
     proto_ver: Option<u8>,
     clean_start: Option<bool>,
-    /// RFC 3339, or milliseconds since 1970.
+    /// Earliest connection time, as an RFC 3339 timestamp or a Unix timestamp in milliseconds.
     gte_connected_at: Option<String>,
     lte_connected_at: Option<String>,
-    /// Names of fields with commas between, or `all`.
+    /// Comma-separated list of fields to return, or `all`.
     fields: Option<String>,
-    /// `meta.cursor` of the page before.
+    /// Value of `meta.cursor` from the previous page.
     cursor: Option<String>,
 }
 
@@ -157,7 +157,9 @@ impl Clients {
         let latest = bound("lte_connected_at", &filter.lte_connected_at)?.unwrap_or(u64::MAX);
         let read_cursor = |text: &str| {
             let place = text.split_once('-').and_then(|(number, node)| Some((node.to_owned(), number.parse().ok()?)));
-            place.ok_or_else(|| ApiError::bad("`cursor` is to be `meta.cursor` of an answer"))
+            place.ok_or_else(|| {
+                ApiError::bad(format!("invalid cursor {text:?}")).with_hint("pass `meta.cursor` from the previous page")
+            })
         };
         let after = filter.cursor.as_deref().map(read_cursor).transpose()?;
         Ok(Self { filter, connected_unix_ms: earliest..=latest, after })
@@ -189,7 +191,7 @@ impl Clients {
     }
 }
 
-/// Lists the clients, node by node, and oldest session first.
+/// Lists clients, grouped by node, oldest session first.
 #[utoipa::path(
     get,
     path = "/api/v5/clients",
@@ -217,7 +219,7 @@ async fn list_clients(
     Ok(Gathered { body: Page { data: data.into_iter().map(row).collect(), meta }, missing })
 }
 
-/// Lists the clients. With `cursor`, no client is missed or repeated while others come and go.
+/// Lists clients with cursor-based pagination, which is stable while clients connect and disconnect.
 #[utoipa::path(
     get,
     path = "/api/v5/clients_v2",
@@ -247,7 +249,7 @@ impl Call for ForClient<GetClient> {
     }
 }
 
-/// Returns a client of any node.
+/// Returns a client, regardless of which node it is connected to.
 #[utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))]
 async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
     at_its_node(&app, id.0, GetClient).await.map(Json)
@@ -256,7 +258,7 @@ async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
 #[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Discard {
-    /// Also ends a persistent session, with all messages.
+    /// Whether to also delete a persistent session and its queued messages.
     discard: Option<bool>,
 }
 
@@ -281,12 +283,12 @@ impl Discard {
     }
 }
 
-/// Disconnects a client of any node. Unlike in EMQX, a persistent session stays by default.
+/// Disconnects a client. Unlike in EMQX, a persistent session is kept by default.
 #[utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204)))]
 async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> Result<impl IntoResponse, ApiError> {
     let discards = query.discard == Some(true);
     at_its_node(&app, id.0, query.0).await?;
-    Ok((discards.then(|| Extension(Audit::Detail("with its session".to_owned()))), StatusCode::NO_CONTENT))
+    Ok((discards.then(|| Extension(Audit::Detail("(session deleted)".to_owned()))), StatusCode::NO_CONTENT))
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -303,7 +305,7 @@ impl Call for DisconnectAll {
     }
 }
 
-/// Disconnects the listed clients, at any node.
+/// Disconnects multiple clients.
 #[utoipa::path(
     post, path = "/api/v5/clients/kickout/bulk", request_body = Vec<String>, responses((status = 204))
 )]
@@ -324,9 +326,9 @@ enum Encoding {
 #[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Peek {
-    /// `meta.position` of the page before.
+    /// Value of `meta.position` from the previous page.
     position: Option<String>,
-    /// Encoding of payloads: Base64 by default.
+    /// Payload encoding. Defaults to `base64`.
     #[param(inline)]
     payload: Option<Encoding>,
 }
@@ -343,7 +345,7 @@ struct Held {
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 struct HeldMeta {
     count: usize,
-    /// Beginning of the next page, or `end_of_data`.
+    /// Position of the next page, or `end_of_data`.
     position: String,
 }
 
@@ -375,7 +377,9 @@ async fn held(app: &App, id: &str, ListHeld { is_sent, limit, query }: ListHeld)
     let from = match query.position.as_deref() {
         None | Some("none") => 0,
         Some(END) => u64::MAX,
-        Some(text) => text.parse().map_err(|_| ApiError::bad("`position` is to be `meta.position` of an answer"))?,
+        Some(text) => text.parse().map_err(|_| {
+            ApiError::bad(format!("invalid position {text:?}")).with_hint("pass `meta.position` from the previous page")
+        })?,
     };
     let ((messages, next), session) = app
         .console
@@ -400,7 +404,7 @@ async fn held(app: &App, id: &str, ListHeld { is_sent, limit, query }: ListHeld)
     Ok(HeldPage { data: messages.into_iter().map(row).collect(), meta })
 }
 
-/// Lists the unsent messages of a session.
+/// Lists the messages that are queued for a client.
 #[utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/mqueue_messages",
@@ -411,7 +415,7 @@ async fn list_waiting(app: AppState, id: Path<String>, paging: Query<Paging>, qu
     at_its_node(&app, id.0, ListHeld { is_sent: false, limit: paging.limit(), query: query.0 }).await.map(Json)
 }
 
-/// Lists the unacknowledged messages of a session.
+/// Lists a client's in-flight (unacknowledged) messages.
 #[utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/inflight_messages",

@@ -23,7 +23,7 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Role::Administrator, [routes!(forget_node)]);
 }
 
-/// Lists the members and links. A broker without a cluster has none.
+/// Lists the cluster's nodes and links. Both lists are empty for a standalone broker.
 #[utoipa::path(get, path = "/api/v5/cluster", responses((status = 200, body = Members)))]
 async fn get_cluster(app: AppState) -> Answer<Members> {
     if app.console.node().cluster().is_none_or(Cluster::has_ended) {
@@ -32,13 +32,13 @@ async fn get_cluster(app: AppState) -> Answer<Members> {
     app.call(GetStatus {}).await
 }
 
-/// Says whether the other nodes have caught up, so that this node may stop.
+/// Checks whether the other nodes are in sync, so that this node can be stopped safely.
 #[utoipa::path(get, path = "/api/v5/cluster/ready", responses((status = 200, body = Readiness)))]
 async fn get_readiness(app: AppState) -> Answer<Readiness> {
     app.call(Ready { node: None }).await
 }
 
-/// Lists the last heal reports.
+/// Lists reports on recent recoveries from network partitions.
 #[utoipa::path(
     get, path = "/api/v5/cluster/heals", params(Scope), responses((status = 200, body = Heals))
 )]
@@ -48,7 +48,7 @@ async fn list_heals(app: AppState, caller: Extension<Caller>, scope: Query<Scope
     Ok(Gathered { missing: all.missing.clone(), body: all })
 }
 
-/// Removes a lost node for good, as `primer cluster forget` does. A node that is connected is refused.
+/// Permanently removes an unreachable node, like `primer cluster forget`. Fails if the node is connected.
 #[utoipa::path(delete, path = "/api/v5/cluster/nodes/{name}", responses((status = 204)))]
 async fn forget_node(app: AppState, Path(node): Path<String>) -> Done {
     app.run(Forget { node, force: false }).await

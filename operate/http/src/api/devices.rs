@@ -42,7 +42,7 @@ pub(super) fn add(all: &mut Routes) {
 /// Carries out a command of the registry.
 pub(super) async fn call<C: Command>(app: &App, request: C) -> Answer<C::Answer> {
     if app.console.node().backend().commands(C::HANDLER).is_none() {
-        return Err(ApiError::missing("this broker keeps no registry of devices: set devices.registry = true"));
+        return Err(ApiError::missing("device registry is disabled").with_hint("set `devices.registry = true`"));
     }
     app.call(request).await
 }
@@ -51,7 +51,7 @@ async fn run(app: &App, request: impl Command) -> Done {
     call(app, request).await.map(|_| StatusCode::NO_CONTENT)
 }
 
-/// Lists the devices in the order of their identifiers.
+/// Lists devices, sorted by ID.
 #[utoipa::path(
     get, path = "/api/v5/devices", params(ListDevices), responses((status = 200, body = DevicePage))
 )]
@@ -59,7 +59,7 @@ async fn list_devices(app: AppState, Query(request): Query<ListDevices>) -> Answ
     call(&app, ListDevices { max: request.max.map(|max| max.clamp(1, ROWS_MAX)), ..request }).await
 }
 
-/// Counts the devices.
+/// Returns device counts by state.
 #[utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts)))]
 async fn count_devices(app: AppState) -> Answer<DeviceCounts> {
     call(&app, StatDevices {}).await
@@ -74,7 +74,7 @@ async fn get_device(app: AppState, Path(id): Path<String>, Query(scope): Query<S
     Ok(Gathered { missing: body.missing.clone(), body })
 }
 
-/// Registers all of the devices, or none. No other answer has their secrets.
+/// Registers devices atomically. Their secrets are returned only in this response.
 #[utoipa::path(
     post, path = "/api/v5/devices", request_body = AddDevices,
     responses((status = 201, body = AddedDevices))
@@ -87,7 +87,7 @@ async fn add_devices(app: AppState, Json(new): Json<AddDevices>) -> Result<impl 
     Ok((StatusCode::CREATED, Extension(Audit::Detail(detail)), call(&app, new).await?))
 }
 
-/// Changes the given fields of a registered device. Disconnects the device, except for tags.
+/// Updates a registered device. The device is disconnected unless only its tags change.
 #[utoipa::path(
     put, path = "/api/v5/devices/{id}", request_body = UpdateDevice,
     responses((status = 200, body = DeviceSecret))
@@ -98,24 +98,24 @@ async fn update_device(
     Json(body): Json<Map<String, Value>>,
 ) -> Result<impl IntoResponse, ApiError> {
     let change: UpdateDevice = with_path(body, "id", id)?;
-    let detail = change.secret.map(|is_new| if is_new { "new secret" } else { "no secret" });
+    let detail = change.secret.map(|is_new| if is_new { "new secret" } else { "secret removed" });
     let changed = call(&app, change).await?;
     Ok((detail.map(|detail| Extension(Audit::Detail(detail.to_owned()))), changed))
 }
 
-/// Removes a device with its secret, session, presence, twins, and its entities in Home Assistant.
+/// Deletes a device, including its secret, session, presence, twins and Home Assistant entities.
 #[utoipa::path(delete, path = "/api/v5/devices/{id}", responses((status = 204)))]
 async fn remove_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, RemoveDevice { id }).await
 }
 
-/// Lets a device that waits for approval have its credentials at its next request.
+/// Approves a pending device. It receives its credentials on its next provisioning request.
 #[utoipa::path(post, path = "/api/v5/devices/{id}/approve", responses((status = 204)))]
 async fn approve_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, ApproveDevice { id }).await
 }
 
-/// Asks the Sparkplug edge node `GROUP/NODE` to repeat its births.
+/// Sends a rebirth request to the Sparkplug edge node `GROUP/NODE`.
 #[utoipa::path(post, path = "/api/v5/devices/{id}/rebirth", responses((status = 204)))]
 async fn rebirth_device(app: AppState, Path(id): Path<String>) -> Done {
     run(&app, Rebirth { id }).await
@@ -127,7 +127,7 @@ async fn list_claims(app: AppState) -> Answer<ClaimList> {
     call(&app, ListClaims {}).await
 }
 
-/// Creates a claim, with which new devices register themselves. No other answer has the claim's secret.
+/// Creates a claim that lets new devices register themselves. Its secret is returned only in this response.
 #[utoipa::path(
     post, path = "/api/v5/claims", request_body = CreateClaim, responses((status = 201, body = ClaimRow))
 )]
@@ -136,7 +136,7 @@ async fn create_claim(app: AppState, Json(new): Json<CreateClaim>) -> Result<imp
     Ok((StatusCode::CREATED, Extension(Audit::Detail(claim.key.clone())), claim))
 }
 
-/// Deletes a claim. The devices that have come by the claim stay.
+/// Deletes a claim. Devices that registered with it are not affected.
 #[utoipa::path(delete, path = "/api/v5/claims/{key}", responses((status = 204)))]
 async fn delete_claim(app: AppState, Path(key): Path<String>) -> Done {
     run(&app, DeleteClaim { key }).await

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use primer::internal::cluster::Call;
 use primer_broker::admin::console::SessionError;
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
 use crate::{app::App, error::ApiError};
@@ -24,20 +25,22 @@ pub(super) type Outcome<T> = Result<T, Refusal>;
 pub(super) struct Refusal {
     status: u16,
     message: String,
+    hint: Option<String>,
 }
 
 impl From<ApiError> for Refusal {
     fn from(error: ApiError) -> Self {
-        Self { status: error.status.as_u16(), message: error.message }
+        Self { status: error.status.as_u16(), message: error.message, hint: error.hint }
     }
 }
 
 impl From<Refusal> for ApiError {
-    fn from(Refusal { status, message }: Refusal) -> Self {
+    fn from(Refusal { status, message, hint }: Refusal) -> Self {
+        let error = Diagnostic { message, hint };
         match StatusCode::from_u16(status) {
             Ok(StatusCode::NOT_FOUND) => SessionError::Unknown.into(),
-            Ok(status) if status.is_client_error() => Self::bad(message),
-            _ => Self::unavailable(message),
+            Ok(status) if status.is_client_error() => Self::bad(error),
+            _ => Self::unavailable(error),
         }
     }
 }
@@ -80,12 +83,12 @@ where
         if app.console.session(&call.client).is_none() {
             let mut unknown = ApiError::from(SessionError::Unknown);
             if !replies.missing.is_empty() {
-                unknown.message = format!("{}; no answer from {}", unknown.message, replies.missing.join(", "));
+                unknown.message = format!("{} (no response from {})", unknown.message, replies.missing.join(", "));
             }
             return Err(unknown);
         }
     }
-    let outcome = call.answer(app).await.ok_or_else(|| ApiError::unavailable("the node cannot answer now"))?;
+    let outcome = call.answer(app).await.ok_or_else(|| ApiError::unavailable("node is temporarily unavailable"))?;
     outcome.map_err(ApiError::from)
 }
 

@@ -25,7 +25,7 @@ pub(super) fn add(all: &mut Routes) {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Verbose {
-    /// Adds a line for each check, with any value.
+    /// If present, lists the result of each check. The value is ignored.
     verbose: Option<String>,
 }
 
@@ -43,7 +43,7 @@ impl Verbose {
     }
 }
 
-/// Checks that the timers of the broker run.
+/// Liveness probe. Fails if the broker's timers have stalled.
 #[utoipa::path(
     get,
     path = "/livez",
@@ -51,10 +51,10 @@ impl Verbose {
     responses((status = 200, body = String), (status = 503, body = String))
 )]
 async fn livez(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
-    query.answer(&[("timers", (!app.console.is_live()).then(|| "no turn for 30 s".to_owned()))], "stuck")
+    query.answer(&[("timers", (!app.console.is_live()).then(|| "stalled for at least 30s".to_owned()))], "stuck")
 }
 
-/// Checks that the node takes clients and messages. Other nodes do not count.
+/// Readiness probe. Checks that this node accepts connections and messages, regardless of other nodes.
 #[utoipa::path(
     get,
     path = "/readyz",
@@ -65,7 +65,9 @@ async fn readyz(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
     query.answer(&app.console.readiness(), "unready")
 }
 
-/// Says `alone`, `ok` or `degraded`. The status is always 200, so that no balancer drops a survivor.
+/// Returns the cluster health: `alone`, `ok` or `degraded`.
+///
+/// The status code is always 200, so that load balancers keep routing to the surviving nodes.
 #[utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String)))]
 async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
     match emqx::nodes(&app.console) {
@@ -73,7 +75,7 @@ async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
         [running, stopped] => {
             query
                 .answer(
-                    &[("nodes", (stopped > 0).then(|| format!("{running} of {} answer", running + stopped)))],
+                    &[("nodes", (stopped > 0).then(|| format!("{running} of {} reachable", running + stopped)))],
                     "degraded",
                 )
                 .1
@@ -84,11 +86,11 @@ async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Format {
-    /// `json`, or text by default.
+    /// Set to `json` for a JSON response. Defaults to plain text.
     format: Option<String>,
 }
 
-/// Says that the broker runs, in the words of EMQX.
+/// Returns the broker status in an EMQX-compatible format.
 #[utoipa::path(
     get,
     path = "/api/v5/status",
@@ -97,7 +99,7 @@ pub(super) struct Format {
 )]
 pub(super) async fn status(app: AppState, query: Query<Format>) -> Result<Response, ApiError> {
     if !app.console.is_live() {
-        return Err(ApiError::unavailable("the broker is stuck"));
+        return Err(ApiError::unavailable("broker is unresponsive: its timers have stalled"));
     }
     let node = app.console.node_name();
     let version = env!("CARGO_PKG_VERSION");
@@ -122,19 +124,20 @@ struct Naming {
     names: Option<Names>,
 }
 
-/// Returns the metrics for Prometheus.
+/// Returns Prometheus metrics.
 #[utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String)))]
 async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> Result<Response, ApiError> {
     match query.names {
         Some(Names::Mosquitto) if app.console.options().sys_interval.is_zero() => {
-            Err(ApiError::bad("these names show $SYS, which is off: set sys.interval"))
+            Err(ApiError::bad("mosquitto metric names require $SYS topics, which are disabled")
+                .with_hint("set `sys.interval` to a nonzero value"))
         }
         Some(Names::Mosquitto) => mosquitto::scrape(&app.console).respond(&headers),
         Some(Names::Primer) | None => metrics::primer::scrape(&app).await.respond(&headers),
     }
 }
 
-/// Returns the metrics for Prometheus under the names of EMQX.
+/// Returns Prometheus metrics with EMQX-compatible names.
 #[utoipa::path(get, path = "/api/v5/prometheus/stats", responses((status = 200, body = String)))]
 async fn prometheus_as_emqx(app: AppState, headers: HeaderMap) -> Result<Response, ApiError> {
     emqx::scrape(&app.console, &app.monitor.read(&app.console).await.0).respond(&headers)

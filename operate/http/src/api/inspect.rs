@@ -46,11 +46,13 @@ pub(super) fn add(all: &mut Routes) {
 struct View {
     #[param(inline)]
     sort: Option<Sort>,
-    /// Part of a name.
+    /// Substring to search for in names.
     filter: Option<String>,
 }
 
-/// Returns the alarms, and the first clients, flows and queues with their rates. The first call takes a second.
+/// Returns active alarms and the top clients, flows and queues with their rates.
+///
+/// The first request takes about a second while rates are measured.
 #[utoipa::path(
     get, path = "/api/v5/overview", params(Paging, View, Scope), responses((status = 200, body = Overview))
 )]
@@ -75,13 +77,13 @@ async fn get_overview(
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct TopicSearch {
-    /// Part of a topic.
+    /// Substring to search for in topics.
     filter: Option<String>,
 }
 
-/// Lists the retained topics, and those with a message at any node in the last 5 seconds, each with its last message.
+/// Lists retained topics and topics that were active in the last 5 seconds, each with its latest message.
 ///
-/// The nodes record for 10 seconds after each request, so the first answer has only retained topics.
+/// Nodes track active topics for 10 seconds after each request, so the first response contains only retained topics.
 #[utoipa::path(
     get,
     path = "/api/v5/live/topics",
@@ -112,21 +114,27 @@ pub(super) fn hide_payloads(flows: &mut [Flow]) {
 struct Question {
     client: String,
     topic: Option<String>,
+    /// Check that the client can publish `topic`, instead of receiving it.
+    publish: Option<bool>,
 }
 
-/// Follows a message to a client, up to the first step at which the message would stop.
+/// Diagnoses why a client cannot connect, publish or receive messages. Stops at the first failed check.
 #[utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why)))]
 async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>) -> ClusterAnswer<Why> {
-    let Question { client, topic } = question.0;
-    let mut why = app.call(AskWhy { client, topic }).await?.0;
-    // After these words, a step quotes the rule, which can quote a payload.
-    const LAST_WORDS: &str = "the last such message";
+    let Question { client, topic, publish } = question.0;
+    let mut why = app.call(AskWhy { client, topic, publish }).await?.0;
     for step in why.steps.iter_mut().filter(|step| step.name == "rule" && !caller.sees_payloads()) {
-        if let Some(at) = step.text.find(LAST_WORDS) {
-            step.text.truncate(at + LAST_WORDS.len());
-        }
+        hide_rule_output(&mut step.text);
     }
     Ok(Gathered { missing: why.missing.clone(), body: why })
+}
+
+/// Removes the end of a step's text, where the step quotes a rule's output. The output can contain a payload.
+fn hide_rule_output(text: &mut String) {
+    const LAST_WORDS: &str = "the most recent message";
+    // The colon is a fallback, so that rewording the step does not expose the error message of a rule.
+    let end = text.find(LAST_WORDS).map(|at| at + LAST_WORDS.len()).or_else(|| text.find(": "));
+    text.truncate(end.unwrap_or(text.len()));
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -137,9 +145,9 @@ struct Whose {
     client: Option<String>,
 }
 
-/// Lists the last 1,000 drops, refusals, endings and changes of all nodes, newest first.
+/// Lists the last 1,000 drops, rejections, disconnects and changes across all nodes, newest first.
 ///
-/// `meta.count` ends one row behind the page, because the rows may have to cross a thin link.
+/// To limit traffic between nodes, `meta.count` counts at most one row beyond the current page.
 #[utoipa::path(
     get,
     path = "/api/v5/incidents",
@@ -166,7 +174,7 @@ struct AuditQuery {
     user: Option<String>,
 }
 
-/// Lists the audit trail, newest first.
+/// Lists audit log entries, newest first.
 #[utoipa::path(
     get,
     path = "/api/v5/audit",
@@ -189,7 +197,7 @@ async fn list_audit(
     Ok(Gathered { body: page, missing })
 }
 
-/// Bytes written for a cause.
+/// Bytes written to disk, by cause.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 struct WriteCause {
     /// `messages`, `state`, `unawaited`, `checkpoints`, `cleaning` or `logs`.
@@ -197,7 +205,7 @@ struct WriteCause {
     written_bytes: u64,
 }
 
-/// Figures since the start. Those of several nodes are sums, and for times and wear the highest.
+/// Storage statistics since startup. Across nodes, latency and wear are maximums and other values are sums.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub(super) struct Store {
     /// Data directory of the first node.
@@ -213,10 +221,10 @@ pub(super) struct Store {
     file_bytes: u64,
     limit_bytes: u64,
     gather_ms: u64,
-    /// True while the store gathers messages to stay within its daily budget.
+    /// Whether commits are being delayed to stay within the daily write budget.
     is_gathering: bool,
     causes: Vec<WriteCause>,
-    /// Used life of the machine's eMMC, rounded up to tens.
+    /// Percentage of the eMMC's lifetime that has been used, rounded up to a multiple of 10.
     flash_wear_percent: Option<u32>,
 }
 
@@ -263,12 +271,14 @@ impl Call for GetStore {
     }
 }
 
-/// Returns the figures of the stores.
+/// Returns storage statistics.
 #[utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store)))]
 async fn get_store(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Store> {
     let Replies { by_node, missing } = scope.ask(&app, GetStore).await?;
     let all = by_node.into_iter().filter_map(|(_, store)| store).reduce(Store::joined);
-    let body = all.ok_or_else(|| ApiError::missing("messages are in memory only: --data DIR stores them"))?;
+    let body = all.ok_or_else(|| {
+        ApiError::missing("persistent storage is disabled").with_hint("start the broker with `--data DIR`")
+    })?;
     Ok(Gathered { body, missing })
 }
 

@@ -138,7 +138,7 @@ fn fitted<T: Serialize>(mut value: T, shrink: impl Fn(&mut T) -> bool) -> String
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Watch {
-    /// `figures` (the default), `flows`, and last `trace:CLIENT`, with commas between.
+    /// Comma-separated list of streams: `figures` (default), `flows` and `trace:CLIENT`, which must come last.
     watch: Option<String>,
 }
 
@@ -186,10 +186,10 @@ async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<Traced> {
     app.call(Trace { client: client.to_owned(), topic: None, trace: number }).await
 }
 
-/// Streams events, about once a second.
+/// Streams server-sent events, about once per second.
 ///
-/// `figures` has an `Overview` without flows, `flows` a list of `Flow`, and `trace` the packets of a client, for
-/// operators. `ping` comes while nothing else does.
+/// A `figures` event contains an `Overview` without flows, `flows` contains a list of `Flow`, and `trace` contains a
+/// client's packets (requires the operator role). `ping` is sent when there is no other event.
 #[utoipa::path(
     get,
     path = "/api/v5/live",
@@ -207,14 +207,16 @@ async fn live(
     let watch = query.watch.as_deref().unwrap_or("figures");
     let (names, client) = watch.split_once("trace:").map_or((watch, None), |(names, client)| (names, Some(client)));
     if watch.is_empty() || !names.split_terminator(',').all(|name| ["figures", "flows"].contains(&name)) {
-        return Err(ApiError::bad("`watch` has figures, flows, and last trace:CLIENT, with commas between"));
+        return Err(ApiError::bad(format!("invalid `watch` value {watch:?}"))
+            .with_hint("use a comma-separated list of `figures`, `flows` and `trace:CLIENT`, in that order"));
     }
-    if scope.node.as_ref().is_some_and(|node| !app.console.node_names().contains(node)) {
-        return Err(ApiError::missing("there is no such node: see `primer cluster status`"));
+    if let Some(node) = scope.node.as_ref().filter(|node| !app.console.node_names().contains(node)) {
+        return Err(ApiError::unknown_node(node));
     }
-    let permit = Arc::clone(&app.views)
-        .try_acquire_owned()
-        .map_err(|_| ApiError::busy(format!("{LIVE_VIEWS_MAX} live views are open: close one")))?;
+    let permit = Arc::clone(&app.views).try_acquire_owned().map_err(|_| {
+        ApiError::busy(format!("live stream limit reached ({LIVE_VIEWS_MAX})"))
+            .with_hint("close another dashboard tab or event stream")
+    })?;
     let mut view = View {
         app: app.0,
         last: frames.of(scope.0.node),

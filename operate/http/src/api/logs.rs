@@ -56,16 +56,16 @@ pub(super) fn add(all: &mut Routes) {
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewPosition {
-    /// `earliest`, `latest`, an offset, a time as in RFC 3339, or an age such as `1h`.
+    /// `earliest`, `latest`, an offset, an RFC 3339 timestamp, or an age such as `1h`.
     to: String,
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Reading {
-    /// `earliest`, an offset, a time as in RFC 3339, or an age such as `1h`.
+    /// Start position: `earliest`, an offset, an RFC 3339 timestamp, or an age such as `1h`.
     from: Option<String>,
-    /// End, in the same form.
+    /// End position, in the same format as `from`.
     to: Option<String>,
     /// `since_unix_ms` of the previous page, which keeps a time range in effect when `from` is an offset.
     since_unix_ms: Option<u64>,
@@ -73,11 +73,11 @@ struct Reading {
     until_unix_ms: Option<u64>,
     /// Topic filter.
     topic: Option<String>,
-    /// Number of records, 1 to 1,000.
+    /// Maximum number of records to return (1 to 1,000).
     limit: Option<usize>,
-    /// True for the last page.
+    /// Whether to return the last page instead of the first.
     last: Option<bool>,
-    /// Bytes at which payloads are cut.
+    /// Truncates payloads to this many bytes.
     payload_max: Option<usize>,
 }
 
@@ -86,20 +86,21 @@ struct Reading {
 struct LastReading {
     /// Topic filter.
     topic: Option<String>,
-    /// `after` of the page before.
+    /// Value of `after` from the previous page.
     after: Option<String>,
-    /// Number of records, 1 to 1,000.
+    /// Maximum number of records to return (1 to 1,000).
     limit: Option<usize>,
-    /// Bytes at which payloads are cut.
+    /// Truncates payloads to this many bytes.
     payload_max: Option<usize>,
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Export {
-    /// `earliest`, `last` for the last record of each topic, an offset, a time as in RFC 3339, or an age such as `1h`.
+    /// Start position: `earliest`, an offset, an RFC 3339 timestamp, or an age such as `1h`. Use `last` to export the
+    /// latest record of each topic.
     from: Option<String>,
-    /// End: an offset, a time or an age.
+    /// End position: an offset, a timestamp or an age.
     to: Option<String>,
     /// Topic filter.
     topic: Option<String>,
@@ -120,7 +121,7 @@ async fn create_log(app: AppState, Json(request): Json<CreateLog>) -> Result<imp
     Ok((StatusCode::CREATED, Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
 }
 
-/// Lists the logs by name.
+/// Lists logs, sorted by name.
 #[utoipa::path(
     get, path = "/api/v5/logs", params(Paging), responses((status = 200, body = Page<LogInfo>))
 )]
@@ -139,7 +140,7 @@ async fn get_log(app: AppState, Path(name): Path<String>) -> Answer<LogInfo> {
     app.call(GetLog { name }).await
 }
 
-/// Changes the given fields of a definition.
+/// Updates the given fields of a log's definition.
 #[utoipa::path(
     put, path = "/api/v5/logs/{name}", request_body = DefinitionChanges,
     responses((status = 200, body = LogInfo))
@@ -148,13 +149,13 @@ async fn update_log(app: AppState, Path(name): Path<String>, body: Json<Definiti
     app.call(UpdateLog { name, definition: body.0 }).await
 }
 
-/// Deletes a log with all records.
+/// Deletes a log and all its records.
 #[utoipa::path(delete, path = "/api/v5/logs/{name}", responses((status = 204)))]
 async fn delete_log(app: AppState, Path(name): Path<String>) -> Done {
     app.run(DeleteLog { name }).await
 }
 
-/// Removes the records before a position.
+/// Deletes all records before the given position.
 #[utoipa::path(
     post, path = "/api/v5/logs/{name}/trim", request_body = NewPosition,
     responses((status = 200, body = LogInfo))
@@ -189,7 +190,7 @@ async fn read_records(app: AppState, Path(name): Path<String>, query: Query<Read
     .await
 }
 
-/// Returns the last record of each topic, in the order of the topics.
+/// Returns the latest record of each topic, sorted by topic.
 #[utoipa::path(
     get, path = "/api/v5/logs/{name}/last", params(LastReading),
     responses((status = 200, body = LastRecords))
@@ -199,7 +200,7 @@ async fn read_last_records(app: AppState, Path(name): Path<String>, query: Query
     app.call(ReadLastRecords { name, topic, after, max, payload_max }).await
 }
 
-/// Returns records as CSV, with a column for each field of the JSON payloads.
+/// Exports records as CSV, with one column per JSON payload field.
 #[utoipa::path(
     get, path = "/api/v5/logs/{name}/csv", params(Export),
     responses((status = 200, body = String, content_type = "text/csv"))
@@ -210,10 +211,12 @@ async fn export_records(
     query: Query<Export>,
 ) -> Result<impl IntoResponse, ApiError> {
     let start = |given: &Option<String>, default| given.as_deref().map_or(Ok(default), str::parse);
-    let from = start(&query.from, Start::Earliest).map_err(|why| ApiError::bad(format!("`from`: {why}")))?;
-    let to = start(&query.to, Start::Latest).map_err(|why| ApiError::bad(format!("`to`: {why}")))?;
-    let place =
-        Arc::clone(&app.pulls).try_acquire_owned().map_err(|_| ApiError::busy("too many exports are running"))?;
+    let from =
+        start(&query.from, Start::Earliest).map_err(|why| ApiError::bad(format!("invalid `from` parameter: {why}")))?;
+    let to = start(&query.to, Start::Latest).map_err(|why| ApiError::bad(format!("invalid `to` parameter: {why}")))?;
+    let place = Arc::clone(&app.pulls)
+        .try_acquire_owned()
+        .map_err(|_| ApiError::busy("too many concurrent exports and pull requests").with_hint("try again later"))?;
     let open = async {
         let log = app.console.node().log(&name)?.filtered(query.topic.as_deref().unwrap_or("#"))?;
         // Both readers must start at the same record, so a start that depends on the present is resolved once.
@@ -278,7 +281,7 @@ async fn next_record(reader: &mut Reader) -> Result<Option<Record>, LogError> {
     }
 }
 
-/// Moves the position of a group, or creates the group.
+/// Resets a consumer group's position, creating the group if needed.
 #[utoipa::path(
     put,
     path = "/api/v5/logs/{name}/groups/{group}",
@@ -296,7 +299,7 @@ async fn reset_log_group(
     app.call(ResetGroup { name, group, topic, to, by_key: false, at_most_once: false }).await
 }
 
-/// Removes a group with its position.
+/// Deletes a consumer group and its position.
 #[utoipa::path(
     delete, path = "/api/v5/logs/{name}/groups/{group}", params(GroupFilter), responses((status = 204))
 )]

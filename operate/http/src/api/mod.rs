@@ -16,6 +16,7 @@ mod live;
 mod logs;
 mod openapi;
 mod pagination;
+mod permission_sets;
 mod publish;
 mod queues;
 mod retained;

@@ -19,7 +19,7 @@ use crate::{error::ApiError, guard::Access};
 #[openapi(
     info(
         title = "Primer",
-        description = "REST API of a broker, and of its cluster. `x-role` names the role that an operation needs."
+        description = "REST API for a Primer broker or cluster. `x-role` is the role required for an operation."
     ),
     components(schemas(ApiError))
 )]

@@ -13,10 +13,10 @@ use crate::{
 #[derive(Clone, Copy, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Paging {
-    /// Number of the page, from 1.
+    /// Page number, starting at 1.
     #[param(value_type = Option<u32>, minimum = 1)]
     page: Option<NonZeroU64>,
-    /// Rows of a page: 100 by default. More than 1,000 counts as 1,000.
+    /// Page size. Defaults to 100 and is capped at 1,000.
     #[param(value_type = Option<u32>, minimum = 1)]
     limit: Option<NonZeroU64>,
 }
@@ -31,10 +31,10 @@ pub(super) struct Page<T> {
 pub(super) struct Meta {
     page: u64,
     limit: usize,
-    /// Rows of all pages.
+    /// Total number of rows.
     count: u64,
     pub(super) hasnext: bool,
-    /// Beginning of the next page, for lists with a cursor.
+    /// Cursor for the next page, if the endpoint supports cursors.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) cursor: Option<String>,
 }
@@ -102,17 +102,15 @@ pub(super) fn time(unix_ms: u64) -> String {
 /// Reads a time by RFC 3339, or as a number of units since 1970. Returns milliseconds.
 pub(super) fn read_time(field: &str, text: &str, unit_ms: u64) -> Result<u64, ApiError> {
     let by_date = || u64::try_from(text.parse::<Timestamp>().ok()?.as_millisecond()).ok();
-    text.parse()
-        .ok()
-        .map(|units| unit_ms.saturating_mul(units))
-        .or_else(by_date)
-        .ok_or_else(|| ApiError::bad(format!("`{field}` is to be a time such as 2027-01-31T12:00:00Z")))
+    text.parse().ok().map(|units| unit_ms.saturating_mul(units)).or_else(by_date).ok_or_else(|| {
+        ApiError::bad(format!("`{field}` must be a timestamp such as 2027-01-31T12:00:00Z, got {text:?}"))
+    })
 }
 
 pub(super) fn check_bulk<T>(items: &[T]) -> Result<(), ApiError> {
     (items.len() <= ROWS_MAX)
         .then_some(())
-        .ok_or_else(|| ApiError::bad(format!("a request has at most {ROWS_MAX} items")))
+        .ok_or_else(|| ApiError::bad(format!("bulk request must have at most {ROWS_MAX} items, got {}", items.len())))
 }
 
 /// Cuts a name that a client has chosen.

@@ -68,7 +68,7 @@ struct Publish {
 struct Properties {
     #[schema(maximum = 1)]
     payload_format_indicator: Option<u8>,
-    /// Seconds.
+    /// Message expiry interval in seconds.
     message_expiry_interval: Option<u32>,
     response_topic: Option<String>,
     correlation_data: Option<String>,
@@ -81,10 +81,10 @@ struct Properties {
 #[serde(untagged)]
 enum Published {
     Accepted {
-        /// Random identifier of the answer.
+        /// Randomly generated ID, for compatibility with EMQX.
         id: String,
     },
-    /// 16 if nobody subscribes, or the reason of a refusal.
+    /// Reason code 16 means that there are no matching subscribers. Any other code means that the message was rejected.
     Other { reason_code: u8, message: String },
 }
 
@@ -92,7 +92,7 @@ pub(super) fn read_qos(qos: u8) -> Result<QoS, ApiError> {
     [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]
         .get(usize::from(qos))
         .copied()
-        .ok_or_else(|| ApiError::bad("`qos` is 0, 1 or 2"))
+        .ok_or_else(|| ApiError::bad(format!("QoS must be 0, 1 or 2, got {qos}")))
 }
 
 impl Properties {
@@ -101,12 +101,12 @@ impl Properties {
             .payload_format_indicator
             .is_some_and(|format| format > 1 || format == 1 && std::str::from_utf8(payload).is_err())
         {
-            return Err(ApiError::bad("`payload_format_indicator` is 0, or 1 for a payload in UTF-8"));
+            return Err(ApiError::bad("`payload_format_indicator` must be 0, or 1 if the payload is valid UTF-8"));
         }
         self.response_topic
             .as_deref()
             .map_or(Ok(()), topic::check_topic)
-            .map_err(|error| ApiError::bad(format!("`response_topic` {error}")))?;
+            .map_err(|error| ApiError::bad(format!("invalid `response_topic`: {error}")))?;
         let single = [
             self.payload_format_indicator.map(Property::PayloadFormat),
             self.response_topic.as_deref().map(Property::ResponseTopic),
@@ -121,9 +121,9 @@ impl Properties {
                 .flatten()
                 .chain(users.iter().map(|(name, value)| Property::UserProperty(name, value)))
                 .all(|one| all.push(&one));
-        is_valid
-            .then_some(all)
-            .ok_or_else(|| ApiError::bad("a property has at most 65,535 bytes, and no control characters"))
+        is_valid.then_some(all).ok_or_else(|| {
+            ApiError::bad("properties must be at most 65,535 bytes long and must not contain control characters")
+        })
     }
 }
 
@@ -133,7 +133,7 @@ impl Publish {
             PayloadEncoding::Plain => self.payload.into_bytes(),
             PayloadEncoding::Base64 => BASE64_STANDARD
                 .decode(self.payload)
-                .map_err(|error| ApiError::bad(format!("`payload` is not Base64: {error}")))?,
+                .map_err(|error| ApiError::bad(format!("`payload` is not valid Base64: {error}")))?,
         };
         Ok(Outgoing {
             properties: self.properties.encode(&payload)?,
@@ -170,7 +170,9 @@ const FREE_BYTES_MAX: usize = 64 << 10;
 
 /// Reads a body within the limits that all publishes share. Returns the bytes with their permits.
 async fn receive(app: &App, caller: &Caller, body: Body) -> Result<(Vec<u8>, Vec<OwnedSemaphorePermit>), ApiError> {
-    let busy = || ApiError::busy("too many publishes are under way: try again later, or use /publish/bulk");
+    let busy = || {
+        ApiError::busy("too many concurrent publish requests").with_hint("try again later, or use /api/v5/publish/bulk")
+    };
     let own_turn = timeout(GRACE, app.publishes_of(&caller.actor.name).acquire_owned());
     let own_turn = own_turn.await.ok().and_then(Result::ok).ok_or_else(busy)?;
     let turn =
@@ -180,7 +182,8 @@ async fn receive(app: &App, caller: &Caller, body: Body) -> Result<(Vec<u8>, Vec
     let mut bytes = Vec::new();
     let mut permits = vec![turn];
     while let Some(chunk) = chunks.next().await {
-        bytes.extend_from_slice(&chunk.map_err(|error| ApiError::bad(error.to_string()))?);
+        bytes
+            .extend_from_slice(&chunk.map_err(|error| ApiError::bad(format!("failed to read request body: {error}")))?);
         if bytes.len() > bytes_max {
             return Err(ApiError::too_large());
         }
@@ -198,8 +201,9 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
 
 fn decode_all(bytes: &[u8]) -> Result<Vec<Outgoing>, ApiError> {
     check_bulk(&parse::<Vec<IgnoredAny>>(bytes)?)?; // before the items take memory
-    let decode =
-        |(at, one): (usize, Publish)| one.decode().map_err(|error| ApiError::bad(format!("[{at}]: {}", error.message)));
+    let decode = |(at, one): (usize, Publish)| {
+        one.decode().map_err(|error| ApiError::bad(format!("invalid message at index {at}: {}", error.message)))
+    };
     parse::<Vec<Publish>>(bytes)?.into_iter().enumerate().map(decode).collect()
 }
 
@@ -225,7 +229,7 @@ async fn send(
 
 /// Publishes a message.
 ///
-/// 200 and 202 mean accepted; with 202 nobody subscribes. After 503, try again later.
+/// Returns 200 if the message was accepted, or 202 if it was accepted but has no subscribers. Retry after a 503.
 #[utoipa::path(
     post,
     path = "/api/v5/publish",
@@ -240,7 +244,7 @@ async fn publish(app: AppState, caller: Extension<Caller>, body: Body) -> Result
 
 /// Publishes up to 1,000 messages in order.
 ///
-/// After 202, read each outcome: a `reason_code` of 128 or more is a refusal.
+/// If the status is 202, check each result: a `reason_code` of 128 or higher means that the message was rejected.
 #[utoipa::path(
     post,
     path = "/api/v5/publish/bulk",

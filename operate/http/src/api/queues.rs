@@ -41,7 +41,7 @@ pub(super) fn add(all: &mut Routes) {
     );
 }
 
-/// Lists the queues by name.
+/// Lists queues, sorted by name.
 #[utoipa::path(
     get, path = "/api/v5/queues", params(Paging, Scope),
     responses((status = 200, body = Page<QueueDetails>))
@@ -82,7 +82,7 @@ async fn create_queue(app: AppState, Json(request): Json<CreateQueue>) -> Result
     Ok((StatusCode::CREATED, Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
 }
 
-/// Changes the given fields of a definition.
+/// Updates the given fields of a queue's definition.
 #[utoipa::path(
     put, path = "/api/v5/queues/{name}", request_body = DefinitionChanges,
     responses((status = 200, body = QueueDetails))
@@ -91,7 +91,7 @@ async fn update_queue(app: AppState, Path(name): Path<String>, body: Json<Defini
     app.call(UpdateQueue { name, definition: body.0 }).await
 }
 
-/// Deletes a queue with all messages.
+/// Deletes a queue and all its messages.
 #[utoipa::path(
     delete, path = "/api/v5/queues/{name}", responses((status = 200, body = RemovedMessages))
 )]
@@ -99,7 +99,7 @@ async fn delete_queue(app: AppState, Path(name): Path<String>) -> Answer<Removed
     app.call(DeleteQueue { name }).await
 }
 
-/// Removes all messages.
+/// Purges all messages from a queue.
 #[utoipa::path(
     post, path = "/api/v5/queues/{name}/purge", responses((status = 200, body = RemovedMessages))
 )]
@@ -107,13 +107,13 @@ async fn purge_queue(app: AppState, Path(name): Path<String>) -> Answer<RemovedM
     app.call(PurgeQueue { name }).await
 }
 
-/// Pauses the deliveries.
+/// Pauses delivery from a queue.
 #[utoipa::path(post, path = "/api/v5/queues/{name}/pause", responses((status = 204)))]
 async fn pause_queue(app: AppState, Path(name): Path<String>) -> Done {
     app.run(PauseQueue { name }).await
 }
 
-/// Resumes the deliveries.
+/// Resumes delivery from a queue.
 #[utoipa::path(post, path = "/api/v5/queues/{name}/resume", responses((status = 204)))]
 async fn resume_queue(app: AppState, Path(name): Path<String>) -> Done {
     app.run(ResumeQueue { name }).await
@@ -122,7 +122,7 @@ async fn resume_queue(app: AppState, Path(name): Path<String>) -> Done {
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Move {
-    /// Target. Without a target, dead letters return to their queues.
+    /// Destination queue. If omitted, dead letters are returned to their original queues.
     to: Option<String>,
     max: Option<usize>,
 }
@@ -136,17 +136,17 @@ async fn move_messages(app: AppState, Path(from): Path<String>, Json(body): Json
     app.call(MoveMessages { from, to: body.to, max: body.max }).await
 }
 
-/// Returns a group.
+/// Returns a consumer group.
 #[utoipa::path(
     get, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 200, body = ConsumerGroup))
 )]
 async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Answer<ConsumerGroup> {
-    let Json(queue) = with_local_counts(&app, name).await?;
+    let Json(queue) = with_local_counts(&app, name.clone()).await?;
     let found = queue.summary.groups.into_iter().find(|one| one.name == group);
-    found.map(Json).ok_or_else(|| ApiError::missing("the queue has no such group"))
+    found.map(Json).ok_or_else(|| ApiError::missing(format!("group {group:?} not found in queue {name:?}")))
 }
 
-/// Removes a group with its progress.
+/// Deletes a consumer group and its delivery state.
 #[utoipa::path(delete, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 204)))]
 async fn delete_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Done {
     app.run(RemoveGroup { name, group }).await
@@ -155,15 +155,15 @@ async fn delete_group(app: AppState, Path((name, group)): Path<(String, String)>
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Browse {
-    /// `oldest` (the default), `newest`, a position, or `meta.cursor` of the page before.
+    /// `oldest` (default), `newest`, a position, or the value of `meta.cursor` from the previous page.
     from: Option<String>,
-    /// Messages: 20 by default.
+    /// Maximum number of messages to return. Defaults to 20.
     limit: Option<usize>,
     /// Topic filter.
     topic: Option<String>,
     since_unix_ms: Option<u64>,
     until_unix_ms: Option<u64>,
-    /// Bytes of each payload: 65,536 by default and at most.
+    /// Truncates payloads to this many bytes (default and maximum: 65,536).
     payload_max: Option<usize>,
 }
 
@@ -177,7 +177,7 @@ struct MessagePage {
 struct BrowseMeta {
     hasnext: bool,
     cursor: Option<String>,
-    /// Messages that the disk did not return.
+    /// Number of messages that could not be read from disk.
     unreadable: usize,
 }
 
@@ -192,7 +192,7 @@ async fn browse(app: AppState, Path(name): Path<String>, query: Query<Browse>) -
     let Browse { from, limit, topic, since_unix_ms, until_unix_ms, payload_max } = query.0;
     // A cursor is JSON, and so is a position. The two words come without quotes.
     let from = from.map(|text| serde_json::from_str(&text).or_else(|_| serde_json::from_value(text.into())));
-    let from = from.transpose().map_err(|why| ApiError::bad(format!("`from`: {why}")))?;
+    let from = from.transpose().map_err(|why| ApiError::bad(format!("invalid `from` parameter: {why}")))?;
     let max = limit.map(|limit| limit.min(ROWS_MAX));
     let request = BrowseQueue { name, from, max, topic, since_unix_ms, until_unix_ms, header: None, payload_max };
     let BrowsedMessages { messages, next, unreadable, .. } = app.call(request).await?.0;

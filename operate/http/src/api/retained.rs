@@ -41,9 +41,9 @@ struct Retained {
     qos: u8,
     bytes: usize,
     publish_at: Option<String>,
-    /// Known while the publisher's node answers, and for the first 100 messages of a list.
+    /// Publisher's client ID. May be missing if its node is unreachable, or after the first 100 messages of a list.
     from_clientid: Option<String>,
-    /// Base64.
+    /// Base64-encoded payload.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<String>,
 }
@@ -97,9 +97,9 @@ async fn add_publishers(app: &App, messages: &mut [Retained]) {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Filter {
-    /// Topic filter: `#` by default.
+    /// Topic filter. Defaults to `#`.
     topic: Option<String>,
-    /// Part of the topic, in any case. Operators then get the first 256 bytes of each payload.
+    /// Case-insensitive substring of the topic. If set, operators also receive the first 256 bytes of each payload.
     like_topic: Option<String>,
 }
 
@@ -119,7 +119,7 @@ async fn list_retained(
     let filter = query.topic.unwrap_or_else(|| "#".to_owned());
     let part = query.like_topic.unwrap_or_default().to_lowercase();
     let bytes_max = (caller.sees_payloads() && !part.is_empty()).then_some(PREVIEW_BYTES_MAX);
-    check_filter(&filter).map_err(|error| ApiError::bad(format!("`topic` {error}")))?;
+    check_filter(&filter).map_err(|error| ApiError::bad(format!("invalid topic filter {filter:?}: {error}")))?;
     let list = move |console: &Console| {
         let mut page = paging.begin();
         console.visit_retained(&filter, |one| {
@@ -135,7 +135,7 @@ async fn list_retained(
 }
 
 fn find(app: &App, topic: &str) -> Result<RetainedMessage, ApiError> {
-    app.console.retained(topic).ok_or_else(|| ApiError::missing("the topic has no retained message"))
+    app.console.retained(topic).ok_or_else(|| ApiError::missing(format!("no retained message for topic {topic:?}")))
 }
 
 /// Returns a retained message.
@@ -148,7 +148,7 @@ async fn get_retained(app: AppState, topic: Path<String>) -> Answer<Retained> {
     Ok(Json(message))
 }
 
-/// Deletes a retained message at all nodes. No subscriber gets an empty message, which a device might act on.
+/// Deletes a retained message on all nodes, without sending an empty message to subscribers.
 #[utoipa::path(delete, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 204)))]
 async fn delete_retained(app: AppState, topic: Path<String>) -> Done {
     find(&app, &topic)?;
@@ -159,9 +159,9 @@ async fn delete_retained(app: AppState, topic: Path<String>) -> Done {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Below {
-    /// Beginning of the topics, with the final `/`.
+    /// Topic prefix, including the trailing `/`.
     prefix: Option<String>,
-    /// `next` of the page before.
+    /// Value of `next` from the previous page.
     from: Option<String>,
 }
 
@@ -172,7 +172,9 @@ struct Level {
     next: Option<String>,
 }
 
-/// Returns 100 entries of one level of the retained topics. Operators get the first 256 bytes of each payload.
+/// Lists up to 100 entries of one level of the retained topic tree.
+///
+/// Operators also receive the first 256 bytes of each payload.
 #[utoipa::path(
     get, path = "/api/v5/mqtt/retainer/tree", params(Below), responses((status = 200, body = Level))
 )]

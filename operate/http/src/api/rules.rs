@@ -46,7 +46,7 @@ pub(super) fn add(all: &mut Routes) {
     );
 }
 
-/// Rule, with the fields of EMQX.
+/// Rule, including EMQX-compatible fields.
 #[derive(Serialize, utoipa::ToSchema)]
 struct Rule {
     name: String,
@@ -69,11 +69,11 @@ async fn scripts(app: &App) -> Result<Vec<Script>, ApiError> {
     Ok(app.call(ListRules { node: this_node(app.console.node()) }).await?.0.scripts)
 }
 
-fn unknown() -> ApiError {
-    ApiError::missing("there is no such rule")
+fn unknown(id: &str) -> ApiError {
+    ApiError::missing(format!("rule {id:?} not found"))
 }
 
-/// Lists the active rules, with the counters of all nodes.
+/// Lists active rules, with counters aggregated across all nodes.
 #[utoipa::path(
     get, path = "/api/v5/rules", params(Paging, Scope), responses((status = 200, body = Page<Rule>))
 )]
@@ -87,7 +87,7 @@ async fn list_rules(
     Ok(Gathered { body: paging.of(list.rules, |row| Rule::of(row, &caller)), missing: list.missing })
 }
 
-/// Returns a rule, with the counters of all nodes.
+/// Returns a rule, with counters aggregated across all nodes.
 #[utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule)))]
 async fn get_rule(
     app: AppState,
@@ -96,7 +96,7 @@ async fn get_rule(
     scope: Query<Scope>,
 ) -> ClusterAnswer<Rule> {
     let Json(list) = app.call(ListRules { node: scope.0.node }).await?;
-    let row = list.rules.into_iter().find(|row| row.id == *id).ok_or_else(unknown)?;
+    let row = list.rules.into_iter().find(|row| row.id == *id).ok_or_else(|| unknown(&id))?;
     Ok(Gathered { body: Rule::of(row, &caller), missing: list.missing })
 }
 
@@ -109,11 +109,11 @@ struct RuleMetrics {
     node_metrics: Value,
 }
 
-/// Returns the counters of a rule at this node, under the names of EMQX.
+/// Returns a rule's metrics on this node, with EMQX-compatible names.
 #[utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics)))]
 async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleMetrics> {
     let mut all = app.call(GetStats { rule: Some(id.clone()), node: this_node(app.console.node()) }).await?;
-    let stats = all.rules.remove(&id).ok_or_else(unknown)?.stats;
+    let stats = all.rules.remove(&id).ok_or_else(|| unknown(&id))?.stats;
     let rate = app.monitor.history.lock().rules.get(&id).copied().unwrap_or_default();
     let failures = stats.failures.values().sum::<u64>();
     let metrics = json!({
@@ -154,7 +154,7 @@ struct Last {
     last: Option<usize>,
 }
 
-/// Returns the last messages of a rule.
+/// Returns the messages that a rule processed most recently.
 #[utoipa::path(
     get, path = "/api/v5/rules/{id}/history", params(Last), responses((status = 200, body = RuleHistory))
 )]
@@ -167,11 +167,11 @@ async fn get_rule_history(app: AppState, id: Path<String>, query: Query<Last>) -
 struct Wanted {
     topic: Option<String>,
     calls: Option<usize>,
-    /// Longest wait: 5 by default, 25 at most.
+    /// Timeout in seconds (default 5, maximum 25).
     seconds: Option<u64>,
 }
 
-/// Waits for the next calls of a rule, and returns their steps.
+/// Traces the next executions of a rule.
 #[utoipa::path(
     get, path = "/api/v5/rules/{id}/trace", params(Wanted), responses((status = 200, body = RuleCalls))
 )]
@@ -194,7 +194,7 @@ struct WhichVersion {
     version: Option<u32>,
 }
 
-/// Returns the text of a script.
+/// Returns the source code of a script.
 #[utoipa::path(
     get,
     path = "/api/v5/scripts/{name}",
@@ -210,13 +210,13 @@ async fn get_script(app: AppState, name: Path<String>, query: Query<WhichVersion
 async fn list_versions(app: AppState, name: Path<String>) -> Answer<Script> {
     let is_named = |one: &Script| one.name == *name || one.name.strip_suffix(".rhai") == Some(&name);
     let script = scripts(&app).await?.into_iter().find(is_named);
-    script.map(Json).ok_or_else(|| ApiError::missing("there is no such script"))
+    script.map(Json).ok_or_else(|| ApiError::missing(format!("script {:?} not found", name.0)))
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Check {
-    /// Only checks the text, with any value but `false`.
+    /// Validates the script without activating it. Any value other than `false` enables this.
     check: Option<String>,
 }
 
@@ -226,7 +226,7 @@ struct NewText {
     text: String,
 }
 
-/// Activates a text as the next version of a script.
+/// Uploads and activates a new version of a script.
 #[utoipa::path(
     put,
     path = "/api/v5/scripts/{name}",
@@ -245,7 +245,7 @@ async fn apply_script(
     (is_check.then_some(Extension(Audit::Nothing)), app.call(request).await)
 }
 
-/// Activates another version: the version before by default.
+/// Rolls a script back to the given version, or to the previous one by default.
 #[utoipa::path(
     post, path = "/api/v5/scripts/{name}/rollback", request_body = WhichVersion, responses((status = 204))
 )]
@@ -253,13 +253,13 @@ async fn roll_back(app: AppState, name: Path<String>, body: Json<WhichVersion>) 
     app.run(RollbackScript { name: name.0, version: body.version }).await
 }
 
-/// Removes a script and its rules.
+/// Deletes a script and its rules.
 #[utoipa::path(delete, path = "/api/v5/scripts/{name}", responses((status = 204)))]
 async fn delete_script(app: AppState, name: Path<String>) -> Done {
     app.run(RemoveScript { name: name.0 }).await
 }
 
-/// Compares a text with the active version on the last real messages. Changes nothing.
+/// Runs a script against recent messages, without side effects, and compares the results with the active version.
 #[utoipa::path(
     post,
     path = "/api/v5/scripts/{name}/dry-run",

@@ -12,6 +12,7 @@ use primer_broker::commands::{
     config::{Reload, Reloaded},
     logging::{GetLevel, LogLevel, LogLevels, SetLevel},
 };
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -50,7 +51,7 @@ pub(super) fn add(all: &mut Routes) {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct OneNode {
-    /// Name of a node; by default the node that is asked.
+    /// Node name. Defaults to the node that receives the request.
     node: Option<String>,
 }
 
@@ -58,7 +59,7 @@ impl OneNode {
     async fn ask<R: Call<State = App>>(self, app: &Arc<App>, request: R) -> Result<R::Reply, ApiError> {
         let scope = Scope { node: Some(self.node.unwrap_or_else(|| app.console.node_name())) };
         let first = scope.ask(app, request).await?.by_node.into_iter().next();
-        first.map(|(_, reply)| reply).ok_or_else(|| ApiError::unavailable("the node does not answer"))
+        first.map(|(_, reply)| reply).ok_or_else(|| ApiError::unavailable("node is not responding"))
     }
 }
 
@@ -81,14 +82,14 @@ pub(super) struct ReloadNode;
 impl Call for ReloadNode {
     const CHANNEL: &'static str = "$cluster/http/reload";
     type State = App;
-    type Reply = Result<Reloaded, String>;
+    type Reply = Result<Reloaded, Diagnostic>;
 
     async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        Some(frontend::call(app.console.node(), Reload {}, BODY_BYTES_MAX).await.map_err(|error| error.message))
+        Some(frontend::call(app.console.node(), Reload {}, BODY_BYTES_MAX).await.map_err(Diagnostic::from))
     }
 }
 
-/// Lists the keys of a node's configuration with their origins, without secrets.
+/// Lists a node's settings and where each one was set. Secrets are omitted.
 #[utoipa::path(
     get, path = "/api/v5/config", params(OneNode), responses((status = 200, body = Vec<Setting>))
 )]
@@ -105,9 +106,9 @@ struct FailedReload {
     outcome: Reloaded,
 }
 
-/// Makes a node read its configuration again, like SIGHUP.
+/// Reloads a node's configuration, like SIGHUP.
 ///
-/// If only a part fails, the status is 400, and the error also has the fields of the usual answer.
+/// If the reload partially fails, the status is 400 and the error also includes the fields of a successful response.
 #[utoipa::path(
     post, path = "/api/v5/reload", params(OneNode), responses((status = 200, body = Reloaded))
 )]
@@ -120,13 +121,13 @@ async fn reload(app: AppState, Query(node): Query<OneNode>) -> Result<Response, 
     Ok((error.status, Json(FailedReload { error, outcome })).into_response())
 }
 
-/// Returns the log levels of the nodes.
+/// Returns the log level of each node.
 #[utoipa::path(get, path = "/api/v5/log", params(Scope), responses((status = 200, body = LogLevels)))]
 async fn get_log_level(app: AppState, Query(Scope { node }): Query<Scope>) -> ClusterAnswer<LogLevels> {
     app.call(GetLevel { node }).await.map(gathered)
 }
 
-/// Sets the log level of the nodes for a while.
+/// Temporarily changes the log level.
 #[utoipa::path(
     put, path = "/api/v5/log", params(Scope), request_body = LogLevel,
     responses((status = 200, body = LogLevels))
@@ -146,7 +147,7 @@ struct User {
     role: Role,
 }
 
-/// Lists the users with a role.
+/// Lists the users that have an HTTP role.
 #[utoipa::path(get, path = "/api/v5/users", responses((status = 200, body = Vec<User>)))]
 async fn list_users(app: AppState) -> Json<Vec<User>> {
     Json(app.policy.read().users.clone().into_iter().map(|(username, role)| User { username, role }).collect())
@@ -159,7 +160,7 @@ async fn list_keys(app: AppState) -> Answer<Vec<KeyRow>> {
     Ok(Json(list.keys))
 }
 
-/// Creates an API key for all nodes.
+/// Creates an API key that is valid on all nodes.
 #[utoipa::path(
     post, path = "/api/v5/keys", request_body = CreateKey, responses((status = 200, body = CreatedKey))
 )]

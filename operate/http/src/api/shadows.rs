@@ -35,7 +35,7 @@ type ShadowAnswer = Result<Response, ApiError>;
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct ShadowName {
-    /// Name of a named shadow; by default the classic shadow.
+    /// Shadow name. Omit it to use the classic shadow.
     name: Option<String>,
 }
 
@@ -43,9 +43,9 @@ struct ShadowName {
 #[into_params(parameter_in = Query)]
 #[serde(rename_all = "camelCase")]
 struct ShadowPaging {
-    /// Value of `nextToken` in the previous page.
+    /// Value of `nextToken` from the previous page.
     next_token: Option<String>,
-    /// Names of a page, 1 to 100.
+    /// Page size (1 to 100).
     page_size: Option<u32>,
 }
 
@@ -56,7 +56,7 @@ async fn answer(app: &App, name: Option<String>, request: impl Command<Answer = 
     Ok((status, audit, error_type.map(|name| [("x-amzn-errortype", name)]), Json(body)).into_response())
 }
 
-/// Returns a shadow, as AWS's `GetThingShadow`.
+/// Returns a device shadow. Compatible with AWS IoT `GetThingShadow`.
 #[utoipa::path(
     get, path = "/things/{thing}/shadow", params(ShadowName),
     responses(
@@ -70,7 +70,7 @@ async fn get_shadow(app: AppState, Path(thing): Path<String>, query: Query<Shado
     answer(&app, query.name.clone(), GetTwin { id: thing, name: query.0.name }).await
 }
 
-/// Merges a document into a shadow, as AWS's `UpdateThingShadow`.
+/// Merges a document into a device shadow. Compatible with AWS IoT `UpdateThingShadow`.
 #[utoipa::path(
     post, path = "/things/{thing}/shadow", params(ShadowName),
     request_body(content = BTreeMap<String, Value>, example = json!({"state": {"desired": {"on": true}}})),
@@ -93,7 +93,7 @@ async fn update_shadow(
     answer(&app, query.0.name, request).await
 }
 
-/// Deletes a shadow, as AWS's `DeleteThingShadow`.
+/// Deletes a device shadow. Compatible with AWS IoT `DeleteThingShadow`.
 #[utoipa::path(
     delete, path = "/things/{thing}/shadow", params(ShadowName),
     responses(
@@ -107,7 +107,7 @@ async fn delete_shadow(app: AppState, Path(thing): Path<String>, query: Query<Sh
     answer(&app, query.name.clone(), DeleteTwin { id: thing, name: query.0.name }).await
 }
 
-/// Lists the names of a thing's named shadows, as AWS's `ListNamedShadowsForThing`.
+/// Lists a thing's named shadows. Compatible with AWS IoT `ListNamedShadowsForThing`.
 #[utoipa::path(
     get, path = "/api/things/shadow/ListNamedShadowsForThing/{thing}", params(ShadowPaging),
     responses((status = 200, body = BTreeMap<String, Value>), (status = 400, body = BTreeMap<String, Value>))

@@ -40,7 +40,7 @@ struct Login {
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct SignedIn {
-    /// Token for `Authorization: Bearer`. Ends after 12 hours without use, and at a restart.
+    /// Bearer token. Expires after 12 hours of inactivity, or when the broker restarts.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
     username: String,
@@ -58,7 +58,7 @@ fn role_of(app: &App, user: &Actor) -> Option<Role> {
     configured.or_else(|| app.entrance.may_command(user, commands::HANDLER).then_some(Role::Administrator))
 }
 
-/// Signs in a user of the broker who may give all commands, or has a role in `[http]`.
+/// Signs in with a user name and password. The user must have `admin` permissions or a role in `[http]`.
 #[utoipa::path(
     post, path = "/api/v5/login", request_body = Login, responses((status = 200, body = SignedIn))
 )]
@@ -70,31 +70,33 @@ async fn login(
 ) -> Result<Response, ApiError> {
     let actor = Actor { name: login.username.into(), peer: peer.address };
     let check = timeout(HEAD_TIME, app.entrance.check_password(&actor, &login.password));
-    let password =
-        check.await.map_err(|_| ApiError::busy("too many wrong passwords from this address: try again later"))?;
+    let password = check.await.map_err(|_| {
+        ApiError::busy("too many failed sign-in attempts from this address").with_hint("try again later")
+    })?;
     let (password, role) =
         password.filter(|_| app.entrance.admits(&actor)).zip(role_of(&app, &actor)).ok_or_else(|| {
-            app.console.note_refusal(&actor, "sign-in over HTTP");
+            app.console.note_refusal(&actor, "HTTP sign-in failed");
             ApiError::new(
                 StatusCode::UNAUTHORIZED,
                 "BAD_USERNAME_OR_PWD",
-                "wrong name or password, or the user has neither the rights `admin` nor a role in [http]",
+                "invalid user name or password, or access denied",
             )
+            .with_hint("to sign in, a user must have `admin` permissions or a role in `[http]`")
         })?;
-    app.console.note_sign_in(&actor, "with a password");
+    app.console.note_sign_in(&actor, "signed in with a password");
     let user = actor.clone();
     let credential = password.and(app.credential(move |app| role_of(app, &user) == Some(role)));
     let token = app.sessions.issue(Holder { name: Arc::clone(&actor.name), role, credential });
     Ok((set_cookie(&app, &headers, &token), signed_in(&actor, role, Some(token))).into_response())
 }
 
-/// Returns the caller.
+/// Returns the authenticated user and their role.
 #[utoipa::path(get, path = "/api/v5/me", responses((status = 200, body = SignedIn)))]
 async fn me(caller: Extension<Caller>) -> Json<SignedIn> {
     signed_in(&caller.actor, caller.role, None)
 }
 
-/// Ends the session.
+/// Signs out and invalidates the session token.
 #[utoipa::path(post, path = "/api/v5/logout", responses((status = 204)))]
 async fn logout(app: AppState, caller: Extension<Caller>) -> impl IntoResponse {
     if let Proof::Cookie(token) | Proof::Bearer(token) = &caller.proof {
@@ -120,7 +122,7 @@ pub(super) async fn by_link(
     let Some(holder) = holder.filter(|holder| holder.credential.holds()) else {
         return Redirect::to("./#/?link=used").into_response();
     };
-    tracing::info!("A sign-in link was used from {}", peer.address);
-    app.console.note_sign_in(&Actor { name: Arc::clone(&holder.name), peer: peer.address }, "with a link");
+    tracing::info!(peer = %peer.address, "sign-in link used");
+    app.console.note_sign_in(&Actor { name: Arc::clone(&holder.name), peer: peer.address }, "signed in with a link");
     (set_cookie(&app, &headers, &app.sessions.issue(holder)), Redirect::to("./")).into_response()
 }

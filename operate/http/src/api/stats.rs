@@ -54,7 +54,7 @@ pub(super) struct NodeRow {
     role: String,
     /// `running` or `stopped`.
     node_status: String,
-    /// Milliseconds. A node that does not answer lacks this figure and the next figures.
+    /// Uptime in milliseconds. This field and the following ones are omitted if the node is unreachable.
     #[serde(skip_serializing_if = "Option::is_none")]
     uptime: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -115,7 +115,7 @@ impl Call for GetNode {
     }
 }
 
-/// Lists the nodes. The node that is asked comes first.
+/// Lists the nodes, starting with the one that received the request.
 #[utoipa::path(
     get, path = "/api/v5/nodes", params(Scope), responses((status = 200, body = Vec<NodeRow>))
 )]
@@ -135,10 +135,10 @@ async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Nod
 #[utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow)))]
 async fn get_node(app: AppState, node: Path<String>) -> Answer<NodeRow> {
     let rows = list_nodes(app, Query(Scope { node: None })).await?.body;
-    rows.into_iter().find(|row| row.node == *node).map(Json).ok_or_else(|| ApiError::missing("there is no such node"))
+    rows.into_iter().find(|row| row.node == *node).map(Json).ok_or_else(|| ApiError::unknown_node(&node))
 }
 
-/// Numbers by name.
+/// Metric values by name.
 #[derive(Serialize, utoipa::ToSchema)]
 struct Numbers {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -157,7 +157,7 @@ enum PerNode {
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Aggregate {
-    /// Gives an object in place of a list of nodes.
+    /// Whether to return cluster-wide totals instead of one entry per node.
     aggregate: Option<bool>,
 }
 
@@ -208,7 +208,7 @@ async fn per_node(app: &Arc<App>, query: &Aggregate, scope: &Scope, request: Get
     Ok(Gathered { body: PerNode::Each(each), missing })
 }
 
-/// Returns the gauges. A session and its subscriptions count at the node that serves the session.
+/// Returns gauges. Sessions and their subscriptions are counted on the node that serves them.
 #[utoipa::path(
     get, path = "/api/v5/stats", params(Aggregate, Scope), responses((status = 200, body = PerNode))
 )]
@@ -236,7 +236,7 @@ async fn get_node_metrics(app: AppState, node: Path<String>) -> ClusterAnswer<Nu
     sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Counters).await
 }
 
-/// Returns some gauges, and the messages per second over the last 10 to 20 seconds.
+/// Returns the main gauges, and message rates averaged over the last 10 to 20 seconds.
 #[utoipa::path(
     get, path = "/api/v5/monitor_current", params(Scope), responses((status = 200, body = Numbers))
 )]
@@ -276,7 +276,7 @@ impl Call for ListListeners {
     }
 }
 
-/// Lists the listeners, with a row for each address of each node.
+/// Lists listeners, with one entry per node and address.
 #[utoipa::path(
     get, path = "/api/v5/listeners", params(Scope), responses((status = 200, body = Vec<Listener>))
 )]
@@ -305,7 +305,7 @@ fn own_listeners(app: &App) -> Vec<Listener> {
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct Alarm {
-    /// First of the nodes that raise the alarm. `details.nodes` has all of them.
+    /// First node that raised the alarm. See `details.nodes` for the full list.
     node: String,
     name: String,
     message: String,
@@ -313,14 +313,14 @@ struct Alarm {
     activate_at: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     deactivate_at: Option<String>,
-    /// Milliseconds.
+    /// Duration in milliseconds.
     duration: u64,
 }
 
 #[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ListAlarms {
-    /// `false` gives the last 100 ended alarms of each node.
+    /// Set to `false` to list the last 100 cleared alarms of each node.
     activated: Option<bool>,
 }
 
@@ -385,13 +385,13 @@ async fn list_alarms(
     Ok(Gathered { body: paging.of(join_alarms(by_node), row), missing })
 }
 
-/// Lists the authenticators of EMQX: none.
+/// Returns an empty list of authenticators, for compatibility with EMQX.
 #[utoipa::path(get, path = "/api/v5/authentication", responses((status = 200, body = Vec<Object>)))]
 async fn list_authenticators() -> Json<Value> {
     Json(json!([]))
 }
 
-/// Lists the authorization sources of EMQX: none.
+/// Returns an empty list of authorization sources, for compatibility with EMQX.
 #[utoipa::path(get, path = "/api/v5/authorization/sources", responses((status = 200, body = Object)))]
 async fn list_authorizers() -> Json<Value> {
     Json(json!({"sources": []}))

@@ -79,9 +79,9 @@ pub(super) struct Filter {
     clientid: Option<String>,
     qos: Option<u8>,
     share_group: Option<String>,
-    /// The exact filter.
+    /// Topic filter to match exactly.
     topic: Option<String>,
-    /// Topic that the filter has to match.
+    /// Returns only subscriptions that match this topic.
     match_topic: Option<String>,
 }
 
@@ -115,7 +115,7 @@ impl Filter {
     }
 }
 
-/// Lists the subscriptions, node by node.
+/// Lists subscriptions, grouped by node.
 #[utoipa::path(
     get,
     path = "/api/v5/subscriptions",
@@ -158,7 +158,7 @@ impl ListSubscriptions {
     }
 }
 
-/// Lists the first 1,000 subscriptions of a client of any node.
+/// Lists up to 1,000 of a client's subscriptions.
 #[utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/subscriptions",
@@ -190,7 +190,7 @@ impl Subscribe {
         let handling = [RetainHandling::Always, RetainHandling::IfNew, RetainHandling::Never].get(usize::from(self.rh));
         let retain_handling = *handling
             .filter(|_| self.nl.max(self.rap) <= 1)
-            .ok_or_else(|| ApiError::bad("`nl` and `rap` are 0 or 1, and `rh` is 0 to 2"))?;
+            .ok_or_else(|| ApiError::bad("`nl` and `rap` must be 0 or 1, and `rh` must be 0, 1 or 2"))?;
         Ok(SubscribeOptions {
             qos: read_qos(self.qos)?.min(console.options().protocol.qos_max),
             no_local: self.nl == 1,
@@ -226,7 +226,7 @@ impl SetSubscription {
     }
 }
 
-/// Subscribes on behalf of a client, within the rights of the client.
+/// Subscribes on behalf of a client. The client's own permissions apply.
 #[utoipa::path(
     post,
     path = "/api/v5/clients/{clientid}/subscribe",
@@ -299,7 +299,7 @@ impl Exact {
     }
 }
 
-/// Lists the filters with subscribers, with a row for each node of these.
+/// Lists subscribed topic filters, with one entry per filter and node.
 #[utoipa::path(
     get,
     path = "/api/v5/topics",
@@ -315,16 +315,16 @@ async fn list_topics(
     scope.page(&app, *paging, query.0).await
 }
 
-/// Looks up a filter.
+/// Lists the nodes that have subscribers for a topic filter.
 #[utoipa::path(
     get, path = "/api/v5/topics/{topic}", params(Scope), responses((status = 200, body = Vec<Route>))
 )]
 async fn get_topic(app: AppState, topic: Path<String>, scope: Query<Scope>) -> ClusterAnswer<Vec<Route>> {
-    let Gathered { body, missing } = scope.page(&app, Paging::default(), Exact { topic: Some(topic.0) }).await?;
+    let Gathered { body, missing } = scope.page(&app, Paging::default(), Exact { topic: Some(topic.clone()) }).await?;
     if body.data.is_empty() {
         let silent =
-            if missing.is_empty() { String::new() } else { format!("; no answer from {}", missing.join(", ")) };
-        let message = format!("nobody subscribes to this filter{silent}");
+            if missing.is_empty() { String::new() } else { format!(" (no response from {})", missing.join(", ")) };
+        let message = format!("no subscribers for topic filter {:?}{silent}", topic.0);
         return Err(ApiError::new(StatusCode::NOT_FOUND, "TOPIC_NOT_FOUND", message));
     }
     Ok(Gathered { body: body.data, missing })

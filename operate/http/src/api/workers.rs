@@ -39,20 +39,20 @@ pub(super) fn add(all: &mut Routes) {
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct PullRequest {
-    /// Consumer group, which is created if needed: `default` by default.
+    /// Consumer group, created if it does not exist. Defaults to `default`.
     group: Option<String>,
-    /// Number of messages: 1 by default, 1,000 at most.
+    /// Maximum number of messages to return (default 1, maximum 1,000).
     max: Option<u32>,
-    /// Time to wait for the first message: 1,000 by default, 20,000 at most.
+    /// How long to wait for the first message, in milliseconds (default 1,000, maximum 20,000).
     wait_ms: Option<u64>,
-    /// Topic filter of a group of a log.
+    /// Topic filter of the consumer group. Only valid for logs.
     topic: Option<String>,
 }
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct Pulled {
     data: Vec<PulledMessage>,
-    /// Time for each message, which begins when all earlier messages of the pull are answered.
+    /// Lease duration in milliseconds. A message's lease starts once all earlier messages in the batch are settled.
     lease_ms: u64,
 }
 
@@ -64,13 +64,13 @@ struct PulledMessage {
     position: u64,
     time_unix_ms: u64,
     topic: String,
-    /// 1, plus the number of failed attempts.
+    /// Delivery attempt, starting at 1.
     attempt: u32,
     /// True if a worker may have seen the message before.
     is_redelivered: bool,
-    /// Base64.
+    /// Base64-encoded payload.
     payload: String,
-    /// The payload, if UTF-8.
+    /// Payload as a string, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<String>,
     headers: Vec<Vec<String>>,
@@ -79,21 +79,21 @@ struct PulledMessage {
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Nack {
-    /// Time before the next delivery: the retry delay by default.
+    /// Delay before redelivery, in milliseconds. Defaults to the configured retry delay.
     delay_ms: Option<u64>,
 }
 
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Rejection {
-    /// Reason for the people who inspect the dead letter.
+    /// Reason to record with the dead letter.
     reason: Option<String>,
 }
 
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 struct LeaseExtension {
-    /// Time from now until the end of the lease: the usual lease by default.
+    /// New lease duration in milliseconds, counted from now. Defaults to the configured lease.
     lease_ms: Option<u64>,
 }
 
@@ -101,7 +101,8 @@ impl PullRequest {
     fn group(&self) -> Result<&str, ApiError> {
         let group = self.group.as_deref().unwrap_or(DEFAULT_GROUP);
         if group.starts_with(GROUP_OF_RULE) {
-            return Err(ApiError::bad("groups named rule.ID belong to rules: choose another `group`"));
+            return Err(ApiError::bad(format!("group name {group:?} is reserved for rules"))
+                .with_hint(format!("choose a name that does not start with {GROUP_OF_RULE:?}")));
         }
         Ok(group)
     }
@@ -109,16 +110,25 @@ impl PullRequest {
     fn max(&self) -> Result<u32, ApiError> {
         let max = self.max.unwrap_or(1);
         let is_valid = (1..=ROWS_MAX).contains(&(max as usize));
-        if is_valid { Ok(max) } else { Err(ApiError::bad("`max` is to be 1 to 1000")) }
+        if is_valid {
+            Ok(max)
+        } else {
+            Err(ApiError::bad(format!("`max` must be between 1 and {ROWS_MAX}, got {max}")))
+        }
     }
 
     /// Returns the time to wait, and a place among the pulls that wait.
     fn wait<'a>(&self, app: &'a App) -> Result<(Duration, SemaphorePermit<'a>), ApiError> {
         let wait = self.wait_ms.map_or(PULL_WAIT, Duration::from_millis);
         if wait > PULL_WAIT_MAX {
-            return Err(ApiError::bad("`wait_ms` is to be 0 to 20000"));
+            return Err(ApiError::bad(format!(
+                "`wait_ms` must be at most {}, got {}",
+                PULL_WAIT_MAX.as_millis(),
+                wait.as_millis()
+            )));
         }
-        let busy = |_| ApiError::busy("too many pulls wait for messages: try again, or use MQTT");
+        let busy =
+            |_| ApiError::busy("too many concurrent pull requests").with_hint("try again later, or consume over MQTT");
         Ok((wait, app.pulls.try_acquire().map_err(busy)?))
     }
 }
@@ -166,7 +176,7 @@ impl PulledMessage {
     }
 }
 
-/// Takes messages from a queue. Each comes again unless it is answered within its lease.
+/// Pulls messages from a queue. A message is redelivered unless it is settled before its lease expires.
 #[utoipa::path(
     post, path = "/api/v5/queues/{name}/pull", request_body = Option<PullRequest>,
     responses((status = 200, body = Pulled))
@@ -174,7 +184,7 @@ impl PulledMessage {
 async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<String>, body: Bytes) -> Answer<Pulled> {
     let request: PullRequest = parsed(&body)?;
     if request.topic.is_some() {
-        return Err(ApiError::bad("`topic` is for logs: a queue gives all its messages"));
+        return Err(ApiError::bad("`topic` is only supported when pulling from a log"));
     }
     let (wait, _place) = request.wait(&app)?;
     if is_for_operators(&name) {
@@ -187,7 +197,8 @@ async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<Stri
     lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_queue), queue.definition().lease)
 }
 
-/// Takes records of a log for a group. Each comes again unless it is answered within its lease.
+/// Pulls records from a log for a consumer group. A record is redelivered unless it is settled before its lease
+/// expires.
 #[utoipa::path(
     post, path = "/api/v5/logs/{name}/pull", request_body = Option<PullRequest>,
     responses((status = 200, body = Pulled))
@@ -217,7 +228,7 @@ fn tenant_of(caller: &Caller) -> TenantId {
 /// Parses a body whose fields are all optional, so that the body itself is.
 fn parsed<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     let body = if body.is_empty() { b"{}" } else { body };
-    serde_json::from_slice(body).map_err(|error| ApiError::bad(format!("the body: {error}")))
+    serde_json::from_slice(body).map_err(|error| ApiError::bad(format!("invalid request body: {error}")))
 }
 
 /// Gives tokens to the messages that fit into an answer, and returns the others to their group.
@@ -249,13 +260,13 @@ fn lend(
     Ok(Json(Pulled { data, lease_ms: u64::try_from(lease.as_millis()).unwrap_or(u64::MAX) }))
 }
 
-/// Acknowledges a pulled message: it is handled.
+/// Acknowledges a pulled message.
 #[utoipa::path(post, path = "/api/v5/leases/{token}/ack", responses((status = 204)))]
 async fn ack(app: AppState, caller: Extension<Caller>, token: Path<String>) -> Done {
     answer(&app, &caller, &token, WorkerAnswer::Ack).await
 }
 
-/// Returns a pulled message for another attempt.
+/// Requeues a pulled message for another delivery attempt.
 #[utoipa::path(
     post, path = "/api/v5/leases/{token}/nack", request_body = Option<Nack>, responses((status = 204))
 )]
@@ -264,7 +275,7 @@ async fn nack(app: AppState, caller: Extension<Caller>, token: Path<String>, bod
     answer(&app, &caller, &token, WorkerAnswer::Nack(delay)).await
 }
 
-/// Moves a pulled message to the dead letters.
+/// Rejects a pulled message and moves it to the dead-letter queue.
 #[utoipa::path(
     post, path = "/api/v5/leases/{token}/reject", request_body = Option<Rejection>,
     responses((status = 204))

@@ -37,28 +37,38 @@ impl Caller {
     pub(crate) async fn of(app: &Arc<App>, headers: &HeaderMap, peer: SocketAddr) -> Result<Self, ApiError> {
         let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
         let by_cookie = || cookies(headers).find_map(|token| Self::of_token(app, token, peer, Proof::Cookie));
-        let (caller, code, message) = match given {
-            Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
-                (Self::of_token(app, token, peer, Proof::Bearer), "BAD_TOKEN", "the token has ended: sign in again")
-            }
+        let (caller, code, message, hint) = match given {
+            Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => (
+                Self::of_token(app, token, peer, Proof::Bearer),
+                "BAD_TOKEN",
+                "invalid or expired token",
+                "sign in again",
+            ),
             Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => (
                 Self::of_key(app, pair, peer, is_browser(headers)).await,
                 "BAD_API_KEY_OR_SECRET",
-                "wrong API key or secret: `primer key create` makes a key",
+                "invalid API key or secret",
+                "create a key with `primer key create NAME`",
             ),
             _ => (
                 None,
                 "AUTHORIZATION_HEADER_ERROR",
-                "sign in, or send an API key by Basic authentication: `primer key create` makes a key",
+                "authentication required",
+                "sign in, or use Basic authentication with an API key from `primer key create NAME`",
             ),
         };
         // A proxy in front may use the header for a password of its own.
-        caller.or_else(by_cookie).ok_or_else(|| ApiError::new(StatusCode::UNAUTHORIZED, code, message))
+        caller.or_else(by_cookie).ok_or_else(|| ApiError::new(StatusCode::UNAUTHORIZED, code, message).with_hint(hint))
     }
 
     pub(crate) fn require(&self, role: Role) -> Result<(), ApiError> {
         let message = || {
-            format!("this needs the role {}, and {} has the role {}", role.name(), self.actor.name, self.role.name())
+            format!(
+                "permission denied: the {} role is required, but {:?} has the {} role",
+                role.name(),
+                self.actor.name,
+                self.role.name()
+            )
         };
         self.role
             .includes(role)
@@ -93,9 +103,9 @@ impl Caller {
         };
         let is_right = digest(secret) == key.sha256;
         if is_right {
-            app.console.note_sign_in(&actor, "with an API key");
+            app.console.note_sign_in(&actor, "signed in with an API key");
         } else {
-            app.console.note_refusal(&actor, "wrong secret of an API key");
+            app.console.note_refusal(&actor, "invalid API key secret");
         }
         if key.is_from_file {
             app.entrance.throttle(&actor, secret, is_right).await;

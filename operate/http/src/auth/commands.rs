@@ -33,13 +33,13 @@ pub struct Link {
     pub link: String,
 }
 
-/// Creates an API key for all nodes.
+/// Creates an API key that is valid on all nodes.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateKey {
-    /// Name of 1 to 64 letters, digits, `-` and `_`.
+    /// Key name: 1 to 64 letters, digits, hyphens or underscores.
     pub name: String,
-    /// Rights of the key.
+    /// Role granted to the key.
     pub role: Role,
 }
 
@@ -49,9 +49,9 @@ pub struct CreatedKey {
     /// Name and role.
     #[serde(flatten)]
     pub key: KeyRow,
-    /// Password for Basic authentication. No later answer shows it.
+    /// Password for Basic authentication. It cannot be retrieved later.
     pub secret: String,
-    /// True if the key is on the disk.
+    /// Whether the key was saved to disk.
     pub is_kept: bool,
 }
 

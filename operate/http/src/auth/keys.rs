@@ -24,9 +24,9 @@ pub(crate) struct Key {
 pub struct KeyRow {
     /// User name for Basic authentication.
     pub name: String,
-    /// Rights of the key.
+    /// Role granted to the key.
     pub role: Role,
-    /// True if the key is in `http.keys_file`.
+    /// Whether the key is defined in `http.keys_file`.
     pub is_from_file: bool,
 }
 
@@ -58,10 +58,11 @@ impl KeyFile {
                 .next()
                 .zip(parts.next())
                 .filter(|(name, secret)| !name.is_empty() && !secret.is_empty())
-                .ok_or_else(|| fault("write KEY:SECRET or KEY:SECRET:ROLE"))?;
-            let role = parts.next().map_or(Ok(Role::Administrator), Role::parse).map_err(|why| fault(&why))?;
+                .ok_or_else(|| fault("expected KEY:SECRET or KEY:SECRET:ROLE"))?;
+            let role =
+                parts.next().map_or(Ok(Role::Administrator), Role::parse).map_err(|error| fault(&error.message))?;
             if keys.insert(name.to_owned(), Key { role, sha256: digest(secret), is_from_file: true }).is_some() {
-                return Err(fault("an earlier line has the same key"));
+                return Err(fault("duplicate key name"));
             }
         }
         Ok(Self(keys))
@@ -93,28 +94,33 @@ pub(crate) fn add(node: &Node, file: &KeyFile, name: &str, role: Role) -> Result
     if !(1..=64).contains(&name.len())
         || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     {
-        return Err(CommandError::from("the name of a key has 1 to 64 letters, digits, - and _"));
+        return Err(CommandError::invalid(format!(
+            "API key name must be 1 to 64 letters, digits, hyphens or underscores, got {name:?}"
+        )));
     }
     if find(node, file, name).is_some() {
-        return Err(CommandError::exists(format!("the key {name} exists: remove it first")));
+        return Err(CommandError::exists(format!("API key {name:?} already exists"))
+            .with_hint(format!("choose another name, or delete the key with `primer key rm {name}`")));
     }
     let secret = secret();
     let value = serde_json::to_vec(&Key { role, sha256: digest(&secret), is_from_file: false })
         .map_err(|error| error.to_string())?;
-    node.shared_table(TABLE).set(name, Some(&value)).map_err(|error| error.to_string())?;
+    node.shared_table(TABLE).set(name, Some(&value)).map_err(|error| format!("failed to save API key: {error}"))?;
     Ok(secret)
 }
 
 pub(crate) fn remove(node: &Node, file: &KeyFile, name: &str) -> Result<(), CommandError> {
     match find(node, file, name) {
-        None => Err(CommandError::not_found(format!("there is no key {name:?}: `primer key ls` lists the keys"))),
+        None => Err(CommandError::not_found(format!("API key {name:?} not found"))
+            .with_hint("list the keys with `primer key ls`")),
         Some(key) if key.is_from_file => {
-            Err(CommandError::from("the key is in http.keys_file: remove its line, and reload the broker"))
+            Err(CommandError::invalid(format!("cannot delete API key {name:?}: it is defined in `http.keys_file`"))
+                .with_hint("remove the key from that file, then run `primer reload`"))
         }
         Some(_) => node
             .shared_table(TABLE)
             .set(name, None)
             .map(drop)
-            .map_err(|error| CommandError::unavailable(error.to_string())),
+            .map_err(|error| CommandError::unavailable(format!("failed to delete API key: {error}"))),
     }
 }

@@ -73,7 +73,7 @@ impl Tokens {
 /// Returns 160 random bits in hexadecimal.
 pub(crate) fn secret() -> String {
     let mut bytes = [0; 20];
-    getrandom::fill(&mut bytes).expect("the broker has got random bytes at its start");
+    getrandom::fill(&mut bytes).expect("failed to get random bytes from the operating system");
     bytes.map(|byte| format!("{byte:02x}")).concat()
 }
 

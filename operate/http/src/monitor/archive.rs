@@ -64,7 +64,11 @@ impl Archive {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => file.base_bytes = Some(0),
             Err(error) => {
-                tracing::warn!("Earlier charts and incidents may be missing: {}: {error}", file.path.display());
+                tracing::warn!(
+                    path = %file.path.display(),
+                    %error,
+                    "failed to load history; older chart data and incidents may be missing"
+                );
             }
         }
         Some(Self(Arc::new(Mutex::new(file))))
@@ -96,7 +100,7 @@ impl HistoryFile {
     fn restore(&mut self) -> io::Result<()> {
         let mut bytes = Vec::new();
         File::open(&self.path)?.take(HISTORY_READ_BYTES_MAX).read_to_end(&mut bytes)?;
-        let mut rest = Reader(bytes.strip_prefix(HEAD).ok_or_else(|| io::Error::other("the format is unknown"))?);
+        let mut rest = Reader(bytes.strip_prefix(HEAD).ok_or_else(|| io::Error::other("unrecognized file format"))?);
         let mut incidents = Vec::new();
         let mut base_bytes = None;
         let mut sound_bytes = HEAD.len();
@@ -109,7 +113,7 @@ impl HistoryFile {
         }
         self.console.restore_incidents(incidents.into_iter().rev().flatten());
         if sound_bytes < bytes.len() {
-            return Err(io::Error::other("the end is damaged, as after a power cut"));
+            return Err(io::Error::other("file is truncated or corrupt, possibly due to a power failure"));
         }
         self.base_bytes = base_bytes;
         self.appended_bytes = sound_bytes as u64 - base_bytes.unwrap_or(0);
@@ -179,7 +183,7 @@ impl HistoryFile {
 
     /// Logs a failed write, after which the next save replaces the file. Returns 0, as the length of the write.
     fn handle_failure(&mut self, error: &io::Error) -> u64 {
-        tracing::warn!("Charts and incidents are not saved: {}: {error}", self.path.display());
+        tracing::warn!(path = %self.path.display(), %error, "failed to save chart data and incidents");
         self.base_bytes = None;
         0
     }

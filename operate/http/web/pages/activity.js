@@ -6,12 +6,13 @@ import { course } from '../chart.js';
 import { about, bytes, clock, count, cut, plural, span, sum } from '../format.js';
 import { icon } from '../icons.js';
 import { frame, past, state, update } from '../live.js';
+import { RULE_FAULTS, ruleLink } from '../remedies.js';
 import {
   Dialog, asCommand, code, field, figures, heading, hint, href, html, link, table, tank, trouble,
 } from '../ui.js';
 
 /** @typedef {import('../live.js').Schemas} Schemas */
-/** @typedef {{rule?: string, queue?: string, topic?: string, isDirect?: boolean}} Branch */
+/** @typedef {{rule?: string, queue?: string, topic?: string, isDirect?: boolean, isOutput?: boolean}} Branch */
 
 const LANES_MAX = 12;
 const QUIET_FRAMES_MAX = 300;
@@ -47,7 +48,8 @@ function keyOf({ topic, rules, queues, subscribers, is_stored }) {
 function branchesOf(flow, rules) {
   /** @returns {Branch[]} */
   const outputs = (rule) => (rules.find(({ id }) => id === rule)?.targets ?? []).slice(0, 4)
-    .map((to) => (to.startsWith('$queue/') ? { rule, queue: to.slice('$queue/'.length) } : { rule, topic: to }));
+    .map((to) => (to.startsWith('$queue/') ? { queue: to.slice('$queue/'.length) } : { topic: to }))
+    .map((target) => ({ ...target, rule, isOutput: true }));
   const all = flow.rules.flatMap(outputs);
   const rule = flow.rules.join(', ');
   const queued = flow.queues.flatMap((queue) => {
@@ -63,6 +65,11 @@ const weightOf = (troubles) => Math.max(0, ...troubles.map((one) => SEVERITIES.i
 
 const alarmsOf = (name) => frame().alarms.filter(({ queue }) => name && queue && covers(name, queue));
 
+/** Returns the alarms of failing rules. A branch lists its rules with commas between them. */
+const ruleAlarmsOf = (rules = '') => frame().alarms
+  .filter(({ name, rule }) => rule && name in RULE_FAULTS && rules.split(', ').some((shown) => covers(shown, rule)))
+  .map((alarm) => ({ ...alarm, severity: 'fault' }));
+
 /** Returns the name of the bridge that owns a queue. */
 const ownerOf = (queue) => queue?.match(/^bridge\/([\w.-]+)(\/|$)/)?.[1];
 
@@ -74,7 +81,8 @@ function laneOf(flow, rules) {
   const branches = branchesOf(flow, rules);
   const alarms = [...flow.queues, ...branches.map(({ queue }) => queue)]
     .flatMap((queue) => [...alarmsOf(queue), ...bridgeAlarmsOf(queue)]);
-  return { flow, branches, alarms, weight: weightOf([...flow.losses, ...alarms]), key: keyOf(flow) };
+  const ruleAlarms = branches.flatMap(({ rule }) => ruleAlarmsOf(rule));
+  return { flow, branches, alarms, weight: weightOf([...flow.losses, ...alarms, ...ruleAlarms]), key: keyOf(flow) };
 }
 
 /** Returns the present flows, and the slow flows of the last minutes, whose lanes would otherwise come and go. */
@@ -132,7 +140,7 @@ const stop = (label, notes, more = {}) => html`
   </td>`;
 
 function lossNote({ severity, rate, reason, client }) {
-  const text = `${about(rate)}/s ${severity === 'warning' ? 'refused' : 'dropped'}: ${reason} (${client})`;
+  const text = `${about(rate)}/s ${severity === 'warning' ? 'rejected' : 'dropped'}: ${reason} (${client})`;
   return severity === 'fine' ? html`<small>${text}</small>` : trouble(severity, text);
 }
 
@@ -141,36 +149,50 @@ function queueNote({ severity, name, queue, text }) {
   const row = frame().queues.find((one) => one.name === queue);
   const words = {
     queue_full: 'full',
-    queue_fills: row?.full_in_ms ? `full in ${span(row.full_in_ms)}` : 'nearly full',
-    queue_unattended: 'no consumer',
-    queue_stalls: 'stalled',
+    queue_filling: row?.full_in_ms ? `full in ${span(row.full_in_ms)}` : 'nearly full',
+    queue_unattended: 'no consumers',
+    queue_stalled: 'stalled',
     key_blocked: 'key blocked',
-    queue_lags: `${span(row?.oldest_ms)} behind`,
+    queue_lagging: `${span(row?.oldest_ms)} behind`,
   };
   if (row && name === 'dead_letters') return trouble(severity, plural(row.messages, 'dead letter'));
-  return trouble(severity, row ? `${count(row.messages)} waiting, ${words[name]}` : text);
+  return trouble(severity, row && words[name] ? `${count(row.messages)} queued, ${words[name]}` : text);
 }
 
 /** @param {Schemas['Finding']} alarm */
-const bridgeNote = ({ severity, name, text }) =>
-  trouble(severity, name === 'bridge_down' ? 'no connection' : `outbox ${text.split(' is ').pop()}`);
+const bridgeNote = ({ severity, name }) =>
+  trouble(severity, name === 'bridge_down' ? 'disconnected' : `outbox ${severity === 'fault' ? 'full' : 'filling up'}`);
 
-function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
+/**
+ * Returns the rates into and out of a branch's queue, which other flows may share. The broker doesn't count a rule's
+ * outputs by flow, so in that case the rates are those of the whole queue, and are labeled as such.
+ * @param {Schemas['QueueRow']} queue
+ * @param {Schemas['Flow']} flow
+ */
+function ratesOf({ in_rate, out_rate }, flow, isOutput) {
+  if (isOutput || !flow.topic) return [in_rate, out_rate].map((rate) => ` ${about(rate)}/s total`);
+  return [` ${about(flow.rate)}/s`, in_rate > 0 ? ` ${about((flow.rate * out_rate) / in_rate)}/s` : ''];
+}
+
+function branchCells({ rule, queue, topic, isDirect, isOutput }, flow, drops) {
   const row = frame().queues.find(({ name }) => name === queue);
   const muted = (text) => html`<span class="muted">${text}</span>`;
+  const [inRate, outRate] = row ? ratesOf(row, flow, isOutput).map(muted) : [];
   const consumers = () => {
-    if (isDirect) return flow.subscribers.length ? clients(flow.subscribers) : muted('nobody');
+    if (isDirect) return flow.subscribers.length ? clients(flow.subscribers) : muted('no subscribers');
     const bridge = ownerOf(queue);
-    if (bridge) return [link('bridges', bridge, `bridge ${bridge}`), row && muted(` ${about(row.out_rate)}/s`)];
-    if (!row) return topic ? code(topic) : muted(queue ? 'its consumers' : 'as the rule decides');
+    if (bridge) return [link('bridges', bridge, `bridge ${bridge}`), outRate];
+    if (!row) return topic ? code(topic) : muted(queue ? 'queue consumers' : 'determined by rule');
     const who = row.clients.length ? clients(row.clients) : plural(row.consumers, 'consumer');
-    return row.consumers ? [who, muted(` ${about(row.out_rate)}/s`)] : muted('nobody');
+    return row.consumers ? [who, outRate] : muted('no consumers');
   };
-  const limits = row?.at_limit.map((name) => trouble('warning', `at the limit: ${name}`)) ?? [];
-  const ruleNotes = alarmsOf(`rules/${rule}`).map(queueNote);
-  const label = queue && [tank(row?.fill), named('queues', queue), row && muted(` ${about(row.in_rate)}/s`)];
+  const limits = row?.at_limit.map((name) => trouble('warning', `at in-flight limit: ${name}`)) ?? [];
+  const failures = ruleAlarmsOf(rule).map(({ name }) => trouble('fault', RULE_FAULTS[name]));
+  const ruleNotes = [...failures, ...alarmsOf(`rules/${rule}`).map(queueNote)];
+  const ruleLabel = rule && (rule.includes(', ') || isJoined(rule) ? link('rules', '', rule) : ruleLink(rule));
+  const label = queue && [tank(row?.fill), named('queues', queue), inRate];
   return [
-    stop(rule && link('rules', '', rule), ruleNotes, { kind: 'fork rule', icon: 'rules' }),
+    stop(ruleLabel, ruleNotes, { kind: 'fork rule', icon: 'rules' }),
     stop(label, alarmsOf(queue).map(queueNote), { kind: 'queue' }),
     stop(consumers(), [
       ...drops.map(lossNote), ...bridgeAlarmsOf(queue).map(bridgeNote), ...(alarmsOf(queue).length ? limits : []),
@@ -181,7 +203,7 @@ function branchCells({ rule, queue, topic, isDirect }, flow, drops) {
 function Lane({ lane: { flow, branches }, dots, pick }) {
   const width = [2, 3, 4, 6][Math.min(3, Math.floor(Math.log10(Math.max(flow.rate, 1))))];
   const losses = (isRefusal) => flow.losses.filter(({ severity }) => (severity === 'warning') === isRefusal);
-  const last = flow.samples[0] ? `${span(flow.samples[0].age_ms)} ago` : 'no recent publish';
+  const last = flow.samples[0] ? `${span(flow.samples[0].age_ms)} ago` : 'idle';
   const pace = flow.rate ? [flow.is_estimate && '~', about(flow.rate), '/s'] : last;
   const rate = html`<span class="muted"> ${pace}</span>`;
   const dot = (one) => html`
@@ -194,38 +216,38 @@ function Lane({ lane: { flow, branches }, dots, pick }) {
   const row = (branch, at) => {
     const drops = at === 0 ? losses(false) : [];
     const alarms = [branch.queue, `rules/${branch.rule}`].flatMap(alarmsOf);
-    const weight = weightOf([...drops, ...alarms, ...bridgeAlarmsOf(branch.queue)]);
+    const weight = weightOf([...drops, ...alarms, ...bridgeAlarmsOf(branch.queue), ...ruleAlarmsOf(branch.rule)]);
     return html`<tr role="row" class=${SEVERITIES[weight]}>${at === 0 && head}${branchCells(branch, flow, drops)}</tr>`;
   };
   return html`<tbody style=${{ '--width': `${width}px` }}>${branches.map(row)}</tbody>`;
 }
 
-const wayOf = ({ rules, queues, subscribers }) => [...rules, ...queues, ...subscribers].join(', ') || 'nobody';
+const wayOf = ({ rules, queues, subscribers }) => [...rules, ...queues, ...subscribers].join(', ') || 'no subscribers';
 
 function outcomeOf({ refusal, ack_us, qos }) {
-  if (refusal) return trouble('warning', `refused: ${refusal}`);
-  return html`<small>${ack_us == null ? `QoS ${qos}` : `acknowledged after ${about(ack_us / 1e3)} ms`}</small>`;
+  if (refusal) return trouble('warning', `rejected: ${refusal}`);
+  return html`<small>${ack_us == null ? `QoS ${qos}` : `acknowledged in ${about(ack_us / 1e3)} ms`}</small>`;
 }
 
 function scrubber() {
   const { frames, at } = state.paused ?? { frames: state.frames, at: state.frames.length - 1 };
   const onInput = (event) => update({ paused: { frames, at: Number(event.target.value) } });
-  const label = `Go back, as far as ${clock(frames[0].unix_ms)}`;
+  const label = `Rewind (history starts at ${clock(frames[0].unix_ms)})`;
   return state.paused && field(label, 'time', { type: 'range', max: frames.length - 1, value: at, onInput });
 }
 
 function verdict() {
   const { alarms } = frame();
-  const text = alarms.length ? `▲ ${plural(alarms.length, 'thing needs', 'things need')} you` : '✓ All is well';
+  const text = alarms.length ? `▲ ${plural(alarms.length, 'active alarm')}` : '✓ No active alarms';
   return html`<a class="badge ${alarms[0]?.severity ?? ''}" href=${href('overview')}>${text}</a>`;
 }
 
 /** Shows the main figures with their last two minutes. */
 const vitals = () => figures([
   ['Clients', count(frame().connected), course((one) => one.connected)],
-  ['In', `${about(frame().in_rate)}/s`, course((one) => one.in_rate)],
-  ['Out', `${about(frame().out_rate)}/s`, course((one) => one.out_rate)],
-  ['Waiting', count(frame().waiting), course((one) => one.waiting)],
+  ['Incoming', `${about(frame().in_rate)}/s`, course((one) => one.in_rate)],
+  ['Outgoing', `${about(frame().out_rate)}/s`, course((one) => one.out_rate)],
+  ['Queued', count(frame().waiting), course((one) => one.waiting)],
 ]);
 
 export function Activity() {
@@ -238,17 +260,17 @@ export function Activity() {
   const newest = (one) =>
     ({ ...one, flows: one.flows.map((flow) => ({ ...flow, samples: flow.samples.slice(0, 1) })) });
   const dots = samplesOf(past().slice(-4).map(newest)).slice(0, DOTS_MAX).reverse();
-  const titles = ['Who publishes', 'Topics', 'Rules', 'Queues', 'Who gets it'];
+  const titles = ['Publishers', 'Topics', 'Rules', 'Queues', 'Subscribers'];
   const note = [
     plural(lanes.length + Math.max(others, 0), 'flow'),
     now.nodes.length > 1 && ` across ${now.nodes.length} nodes`,
-    troubled > 0 && `; ${plural(troubled, 'needs', 'need')} a look`,
+    troubled > 0 && `, ${count(troubled)} with problems`,
   ];
   return html`
-    ${heading(`${about(now.in_rate)} messages a second`, note, verdict())}
+    ${heading(`${about(now.in_rate)} messages per second`, note, verdict())}
     <div class="wide">${vitals()}</div>
     ${scrubber()}
-    ${lanes.length === 0 ? hint('Each flow of messages gets a lane here. Try:', 'primer pub -t demo -m hello') : html`
+    ${lanes.length === 0 ? hint('No traffic yet. Publish a test message:', 'primer pub -t demo -m hello') : html`
       <table class="lanes card" role="table" aria-label="Flows">
         <thead><tr role="row">${titles.map((title) => html`<th role="columnheader">${title}</th>`)}</tr></thead>
         ${lanes.map((lane) => html`
@@ -257,25 +279,25 @@ export function Activity() {
       </table>`}
     <p><small>
       ${others > 0 && `${plural(others, 'other flow')}, ~${about(rest)}/s. `}
-      ${now.flows.some((flow) => flow.is_estimate) && '~ is estimated from samples; drops and queues are counted.'}
+      ${now.flows.some((flow) => flow.is_estimate) && 'Rates marked with ~ are estimated from samples.'}
     </small></p>
-    <h2>Messages as they passed</h2>
+    <h2>Recent messages (sampled)</h2>
     ${table(samplesOf(past().slice(-60)).slice(0, 20), [
       ['Time', (one) => clock(one.unix_ms), 'tight'],
-      ['From', (one) => link('clients', one.client), 'wide'],
+      ['Publisher', (one) => link('clients', one.client), 'wide'],
       ['Topic', (one) => code(one.topic)],
       ['Payload', (one) => (one.text == null ? bytes(one.bytes) : code(cut(one.text, 24))), 'wide'],
-      ['Goes to', (one) => wayOf(one.flow), 'wide'],
-      ['Outcome', outcomeOf, 'wide'],
-      ['', (one) => html`<button onClick=${() => pick(one)}>Show</button>`, 'right'],
-    ], { empty: 'None in the last minute.' })}
+      ['Destination', (one) => wayOf(one.flow), 'wide'],
+      ['Result', outcomeOf, 'wide'],
+      ['', (one) => html`<button onClick=${() => pick(one)}>View</button>`, 'right'],
+    ], { empty: 'No messages in the last minute' })}
     ${picked && html`
       <${Dialog} title=${picked.topic} close=${() => pick(null)}>
         <p>${picked.client} → ${wayOf(picked.flow)}</p>
         <small>${clock(picked.unix_ms)} · QoS ${picked.qos} · ${bytes(picked.bytes)}
           ${picked.retain && ' · retained'}</small>
         ${picked.ack_us != null && outcomeOf(picked)}
-        <pre>${picked.text ?? 'Operators see payloads.'}</pre>
+        <pre>${picked.text ?? 'Viewing payloads requires the operator role.'}</pre>
       <//>`}
     ${asCommand(['primer', 'top', 'flows'], url('/live', { watch: 'flows' }))}`;
 }

@@ -9,7 +9,7 @@ import { about, bytes, count, most, plural, span, sum } from '../format.js';
 import { frame, may } from '../live.js';
 import { alarmList } from '../remedies.js';
 import {
-  action, asCommand, code, figures, heading, hint, href, html, link, pending, table, tank, trouble,
+  action, asCommand, code, figures, heading, hint, href, html, link, pending, prose, sign, table, tank, trouble,
 } from '../ui.js';
 
 /** @typedef {import('../live.js').Schemas['BridgeStatus']} Status */
@@ -22,7 +22,7 @@ const laneSize = ({ bytes: used, max_bytes }) =>
 const UNDER_WAY_MS = 2_000;
 
 const COUNTERS = {
-  sent: 'Sent, with repetitions',
+  sent: 'Sent (including retries)',
   acknowledged: 'Acknowledged by the remote',
   received: 'Received',
   connects: 'Connections opened',
@@ -30,15 +30,15 @@ const COUNTERS = {
 
 /** Counters that are shown only once they have counted something. */
 const RARE_COUNTERS = {
-  again: 'Sent again',
-  denied: 'Not sent: the ACL forbids reading',
-  looped: 'Left out: has been there before',
-  seen: 'Left out: came by another path',
-  ring: 'Left out: came round a ring',
-  echo: 'Left out: echo of a sent message',
-  unchanged: 'Left out: retained here already',
-  unwanted: 'Left out: matches no mapping',
-  superseded: 'Left out: replaced by a later retained message',
+  again: 'Resent',
+  denied: 'Dropped: denied by ACL',
+  looped: 'Skipped: loop detected',
+  seen: 'Skipped: already received by another route',
+  ring: 'Skipped: returned through a ring of bridges',
+  echo: 'Skipped: echo of a sent message',
+  unchanged: 'Skipped: retained message unchanged',
+  unwanted: 'Skipped: no matching topic filter',
+  superseded: 'Skipped: superseded by a newer retained message',
 };
 
 export const Bridges = ({ query }) => html`<${query.name ? Bridge : List} query=${query} />`;
@@ -51,8 +51,8 @@ const isDown = ({ state, is_connected }) => !is_connected && ['connecting', 'dis
 /** @param {Status} bridge */
 function condition(bridge) {
   const { state, is_connected, since_ms, node } = bridge;
-  if (isDown(bridge)) return html`<span class="warning">▲ no connection for ${span(since_ms)}</span>`;
-  if (state === 'standby') return html`<span class="online">connected at ${node}</span>`;
+  if (isDown(bridge)) return html`<span class="warning">▲ disconnected for ${span(since_ms)}</span>`;
+  if (state === 'standby') return html`<span class="online">connected on ${node}</span>`;
   if (!is_connected || state === 'paused') return state;
   return html`<span class="online">connected for ${span(since_ms)}</span>`;
 }
@@ -64,7 +64,7 @@ function outlook({ backlog, oldest_ms, is_connected, in_rate, out_rate, drain_ms
   if (is_connected && (oldest_ms ?? 0) < UNDER_WAY_MS) return 'caught up';
   if (full_ms != null) return `full in ${span(Math.max(full_ms, 1e3))}`;
   if (drain_ms != null) return `empty in ${span(Math.max(drain_ms, 1e3))}`;
-  return out_rate > in_rate ? 'shrinks' : 'waits';
+  return out_rate > in_rate ? 'draining' : 'waiting';
 }
 
 function List() {
@@ -72,17 +72,17 @@ function List() {
   const total = (name) => sum(data?.map((one) => one[name]) ?? []);
   const fullest = most(data, (one) => one.backlog);
   const empty = hint(
-    'A bridge forwards messages to another broker, and keeps them while that broker is away. Try, in primer.toml:',
+    'No bridges yet. Create one here, or add it to primer.toml:',
     '[bridges.office]\naddress = "mqtt://office.example"\nout = [{ topic = "sensors/#" }]',
   );
   return html`
-    ${heading('Bridges', 'Messages wait in an outbox until the remote has them.', creator('bridge', BRIDGE))}
+    ${heading('Bridges', 'Forward messages to remote systems, buffering during outages.', creator('bridge', BRIDGE))}
     ${alarmList(alarms())}
     ${data?.[0] && figures([
       ['Connected', `${count(data.filter((one) => one.is_connected).length)} of ${count(data.length)}`],
       ['Backlog', count(total('backlog')), bytes(total('backlog_bytes'))],
-      ['In', `${about(total('in_rate'))}/s`, 'into the outboxes'],
-      ['Out', `${about(total('out_rate'))}/s`, 'acknowledged by the remotes'],
+      ['Incoming', `${about(total('in_rate'))}/s`, 'queued for forwarding'],
+      ['Outgoing', `${about(total('out_rate'))}/s`, 'acknowledged by remotes'],
     ])}
     ${table(data, [
       ['Bridge', (one) => html`${link('bridges', one.name)}<small>${condition(one)}</small>`],
@@ -91,7 +91,7 @@ function List() {
       ['Oldest', (one) => span(one.oldest_ms) || '–', 'right'],
       ['In/s', (one) => about(one.in_rate), 'right wide'],
       ['Out/s', (one) => about(one.out_rate), 'right wide'],
-      ['Outlook', outlook, 'right'],
+      ['Forecast', outlook, 'right'],
     ], { empty, error, key: (one) => one.name })}
     ${fullest && html`<${History} kind="bridge" name=${fullest.name} isNamed />`}
     ${asCommand(['primer', 'bridge', 'ls'], url('/bridges'))}`;
@@ -102,7 +102,7 @@ function facts(bridge) {
   const { address, client_id, version, retry_in_ms } = bridge;
   const retry = isDown(bridge) && retry_in_ms != null ? ` · next attempt in ${span(retry_in_ms)}` : '';
   return html`
-    ${condition(bridge)}${retry} · ${code(address)}${client_id && ` · as ${client_id}`}
+    ${condition(bridge)}${retry} · ${code(address)}${client_id && ` · client ID ${client_id}`}
     ${version && ` · MQTT\u00a0${version}`}`;
 }
 
@@ -118,28 +118,28 @@ function Heading({ bridge }) {
   }
   async function sync() {
     const { queued } = await request('post', '/bridges/{name}/sync', { name });
-    return `${plural(queued, 'retained message')} went into the outbox.`;
+    return `${plural(queued, 'retained message')} queued.`;
   }
   async function sendBack() {
     const { moved } = await request('post', '/bridges/{name}/retry', { name, dead_letters: true });
-    return `${plural(moved, 'dead letter')} went back into the outbox.`;
+    return `${plural(moved, 'dead letter')} requeued.`;
   }
   const remove = () => request('delete', '/bridges/{name}', { name }).then(() => location.assign(href('bridges')));
   const step = ({ is_fine, text, address }, at) => html`
     ${address !== steps[at - 1]?.address && html`<li>${code(address)}</li>`}
     <li class=${is_fine ? 'fine' : 'fault'}>
-      <span role="img" aria-label=${is_fine ? 'fine' : 'fault'}>${is_fine ? '✓' : '✕'}</span><div>${text}</div>
+      ${sign(is_fine ? 'fine' : 'fault')}<div>${prose(text)}</div>
     </li>`;
   const buttons = [
     state === 'paused'
       ? action('operator', 'Resume bridge', post('/bridges/{name}/resume'))
       : action('operator', 'Pause bridge', post('/bridges/{name}/pause')),
     action('operator', 'Retry now', post('/bridges/{name}/retry')),
-    action('operator', 'Test', test),
-    action('operator', 'Sync retained', sync, `Send all retained messages of ${name} again?`),
+    action('operator', 'Test connection', test),
+    action('operator', 'Sync retained', sync, `Resend all retained messages over ${name}?`),
     letters > 0 && action('operator', 'Retry dead letters', sendBack, `Retry ${plural(letters, 'dead letter')}?`),
     !is_configured && editor('bridge', BRIDGE, bridge),
-    !is_configured && action('administrator', 'Delete', remove, `Delete ${name}? Its backlog stays as a queue.`),
+    !is_configured && action('administrator', 'Delete', remove, `Delete ${name}? Any backlog will be kept as a queue.`),
   ];
   return html`
     ${heading(name, facts(bridge), buttons)}
@@ -150,20 +150,20 @@ function Heading({ bridge }) {
 function counters(all) {
   const named = (labels) => Object.entries(labels).map(([key, label]) => [label, count(all[key])]);
   const refused = (who, reasons) =>
-    Object.entries(reasons).map(([reason, times]) => [`Refused ${who}: ${reason.replaceAll('_', ' ')}`, count(times)]);
+    Object.entries(reasons).map(([reason, times]) => [`Rejected ${who}: ${reason.replaceAll('_', ' ')}`, count(times)]);
   return table([
     ...named(COUNTERS),
     ...named(RARE_COUNTERS).filter(([, times]) => times !== '0'),
     ...refused('by the remote', all.refused),
-    ...refused('here', all.refused_here),
-    ...(all.held_s >= 1 ? [['Held by the rate limit', span(all.held_s * 1e3)]] : []),
-  ], [['Since the start', ([label]) => label], ['Count', ([, value]) => value, 'right']]);
+    ...refused('locally', all.refused_here),
+    ...(all.held_s >= 1 ? [['Throttled by the rate limit', span(all.held_s * 1e3)]] : []),
+  ], [['Since startup', ([label]) => label], ['Count', ([, value]) => value, 'right']]);
 }
 
 /** @param {Status['lanes']} all */
 function lanes(all) {
   const notes = ({ queue, dropped, expired, dead_letters }) => [
-    dropped > 0 && trouble('fault', `${count(dropped)} dropped or refused for lack of room`),
+    dropped > 0 && trouble('fault', `${count(dropped)} dropped or rejected (lane full)`),
     expired > 0 && html`<small>${count(expired)} expired</small>`,
     dead_letters > 0 && trouble('warning', link('queues', `$dead/${queue}`, plural(dead_letters, 'dead letter'))),
   ];
@@ -172,16 +172,16 @@ function lanes(all) {
     ['Priority', (one) => one.priority, 'right wide'],
     ['Messages', (one) => count(one.messages), 'right'],
     ['Size', laneSize, 'right'],
-  ], { empty: 'This bridge sends nothing.' });
+  ], { empty: 'No outgoing topics' });
 }
 
 function topics(definition) {
   const rows = ['out', 'in'].flatMap((way) => (definition[way] ?? []).map((one) => ({ way, ...one })));
   const topic = ({ topic, except }) => html`${code(topic)}<small>${except && `except ${except.join(', ')}`}</small>`;
   return table(rows, [
-    ['Way', (one) => one.way, 'tight'],
-    ['From', topic],
-    ['To', (one) => code(one.to ?? one.topic)],
+    ['Direction', (one) => one.way, 'tight'],
+    ['Source', topic],
+    ['Target', (one) => code(one.to ?? one.topic)],
     ['QoS', (one) => one.qos ?? 1, 'right wide'],
   ]);
 }
@@ -196,14 +196,14 @@ function Bridge({ query: { name, edit } }) {
   return html`
     <${Heading} bridge=${bridge} />
     ${edit && bridge.is_configured && html`
-      <p class="notice">This bridge is in the configuration file. Change it there, and reload.</p>`}
+      <p class="notice">This bridge is defined in the configuration file. Edit the file and reload the broker.</p>`}
     ${bridge.error && !isTold && html`<p class="muted">Last error: ${bridge.error}</p>`}
     ${alarmList(own, true)}
     ${figures([
       ['Backlog', count(bridge.backlog), bytes(bridge.backlog_bytes)],
       ['Oldest', span(bridge.oldest_ms) || '–'],
-      ['Outlook', outlook(bridge)],
-      ['In, out', `${about(bridge.in_rate)}/s, ${about(bridge.out_rate)}/s`, 'of the outbox'],
+      ['Forecast', outlook(bridge)],
+      ['Outbox in / out', `${about(bridge.in_rate)}/s, ${about(bridge.out_rate)}/s`],
       ...(bridge.state === 'connected' ? [['In flight', `${count(in_flight)} of ${count(window)}`, time]] : []),
     ])}
     <${History} kind="bridge" name=${name} />
@@ -215,7 +215,7 @@ function Bridge({ query: { name, edit } }) {
     </div>
     ${may('administrator') && html`
       <details class="command">
-        <summary>Definition${bridge.is_configured && ', from the configuration file'}</summary>
+        <summary>Definition${bridge.is_configured && ' (from the configuration file)'}</summary>
         <pre>${JSON.stringify(bridge.definition, null, 2)}</pre>
       </details>`}
     ${asCommand(['primer', 'bridge', 'show', '--', name], url('/bridges/{name}', { name }))}`;

@@ -10,7 +10,7 @@ import {
   switches, table, trouble,
 } from '../ui.js';
 
-const SORTS = { '': 'In', out: 'Out', wait: 'Waiting', drops: 'Drops', name: 'Name' };
+const SORTS = { '': 'In', out: 'Out', wait: 'Queued', drops: 'Dropped', name: 'Name' };
 
 export const Clients = ({ query }) => html`<${query.name ? Client : List} query=${query} />`;
 
@@ -22,30 +22,31 @@ function trend(id) {
 
 function List({ query }) {
   const { data, error } = useGet('/overview', { sort: query.sort, filter: query.filter });
+  const { connected, away } = frame();
   const drops = (one) => one.drop_rate > 0 && trouble('fault', `${about(one.drop_rate)}/s dropped`);
   const empty = query.filter
-    ? html`<p>No such client now. ${link('clients', query.filter, `What became of ${query.filter}?`)}</p>`
-    : hint('No client is here. Connect one:', "primer sub -i panel -t 'demo/#'");
+    ? html`<p>No matching clients. ${link('clients', query.filter, `View the history of ${query.filter}`)}</p>`
+    : hint('No clients yet. Connect one:', "primer sub -i panel -t 'demo/#'");
   return html`
-    <h1>${plural(frame().connected, 'client')} connected${frame().away > 0 && `, ${count(frame().away)}\u00a0away`}</h1>
+    <h1>${plural(connected, 'client')} connected${away > 0 && `, ${count(away)}\u00a0offline`}</h1>
     ${alarmList(frame().alarms.filter((one) => one.client && one.severity === 'fault').slice(0, 1))}
     <div class="row tools">
-      ${filter('Name contains')}
-      <div class="row" role="group" aria-label="Order"><small>Sort by</small>${switches('sort', SORTS)}</div>
+      ${filter('Filter by client ID')}
+      <div class="row" role="group" aria-label="Sort order"><small>Sort by</small>${switches('sort', SORTS)}</div>
     </div>
     ${table(data?.clients, [
-      ['Client', (one) => [link('clients', one.id), !one.from && ' (away)', drops(one)]],
-      ['User', (one) => one.user, 'wide'],
-      ['From', (one) => html`<span class="muted">${one.from}${isCluster() && ` at ${one.node}`}</span>`, 'wide'],
+      ['Client ID', (one) => [link('clients', one.id), !one.from && ' (offline)', drops(one)]],
+      ['Username', (one) => one.user, 'wide'],
+      ['Address', (one) => html`<span class="muted">${one.from}${isCluster() && ` on ${one.node}`}</span>`, 'wide'],
       ['Trend', (one) => trend(one.id), 'wide'],
       ['In/s', (one) => about(one.in_rate), 'right'],
       ['Out/s', (one) => about(one.out_rate), 'right'],
       ['Traffic', (one) => `${bytes(one.byte_rate)}/s`, 'right wide'],
-      ['Waiting', (one) => count(one.waiting), 'right'],
+      ['Queued', (one) => count(one.waiting), 'right'],
       ['Oldest', (one) => span(one.oldest_ms), 'right wide'],
-      ['Silent for', (one) => span(one.heard_ms_ago), 'right wide'],
+      ['Idle', (one) => span(one.heard_ms_ago), 'right wide'],
     ], { empty, error })}
-    ${data?.clients.length === 100 && html`<p class="muted">These are the first 100. The filter finds the others.</p>`}
+    ${data?.clients.length === 100 && html`<p class="muted">Showing the first 100. Use the filter to find others.</p>`}
     ${asCommand(['primer', 'top'], url('/clients', { like_clientid: query.filter }))}`;
 }
 
@@ -53,13 +54,23 @@ function List({ query }) {
 function facts(client) {
   const since = client.disconnected_at ?? client.connected_at;
   return [
-    `${client.connected ? 'connected' : 'away'}${since ? ` for ${span(frame().unix_ms - Date.parse(since))}` : ''}`,
-    client.node !== frame().node && `at ${client.node}`,
+    `${client.connected ? 'connected' : 'offline'}${since ? ` for ${span(frame().unix_ms - Date.parse(since))}` : ''}`,
+    client.node !== frame().node && `on ${client.node}`,
     client.ip_address,
     client.username && `user ${client.username}`,
     client.proto_ver && `MQTT ${{ 3: '3.1', 4: '3.1.1', 5: '5' }[client.proto_ver]}`,
     client.is_persistent && 'persistent session',
   ].filter(Boolean).join(' · ');
+}
+
+/**
+ * Sums up a diagnosis. It makes no claim about any particular step, because the broker decides which steps there are.
+ * @param {import('../live.js').Schemas['Why']} why
+ */
+function verdict({ is_ok, steps }, topic) {
+  if (!is_ok) return html`<p>${trouble('fault', 'A check failed.')}</p>`;
+  if (steps.some(({ severity }) => severity !== 'fine')) return;
+  return topic && html`<p>All checks passed for ${code(topic)}.</p>`;
 }
 
 function Client({ query: { name: clientid, topic } }) {
@@ -70,35 +81,35 @@ function Client({ query: { name: clientid, topic } }) {
   const trace = state.trace?.client === clientid ? state.trace : null;
   const end = (discard) => () => request('delete', '/clients/{clientid}', { clientid, discard });
   const waiting = plural(client ? client.mqueue_len + client.inflight_cnt : 0, 'message');
-  const question = field('Why does it not get', 'topic', { defaultValue: topic, placeholder: 'plant/7/temp' });
+  const question = field('Topic to check', 'topic', { defaultValue: topic, placeholder: 'plant/7/temp' });
   const buttons = [
     trace && isTracing()
-      ? action('operator', 'End the trace', endTrace)
-      : action('operator', 'Trace 10 min', () => startTrace(clientid)),
+      ? action('operator', 'Stop trace', endTrace)
+      : action('operator', 'Start trace (10 min)', () => startTrace(clientid)),
     client?.connected && action('operator', 'Disconnect', end(false), `Disconnect ${clientid}?`),
     ban(clientid, ''),
     client?.is_persistent &&
-      action('operator', 'End the session', end(true), `End the session of ${clientid}, and drop ${waiting}?`),
+      action('operator', 'Delete session', end(true), `Delete the session of ${clientid} and discard ${waiting}?`),
   ];
   return html`
     ${heading(clientid, client ? facts(client) : error && 'no session', buttons)}
-    ${form('Ask', go, question)}
+    ${form('Diagnose', go, question)}
     ${steps ? html`<ul class="findings steps">${steps}</ul>` : pending(why.error)}
-    ${topic && why.data?.arrives && html`<p>A message to ${code(topic)} would arrive now.</p>`}
+    ${why.data && verdict(why.data, topic)}
     ${client && figures([
       ['Published', count(client.recv_msg)],
       ['Received', count(client.send_msg)],
-      ['Waiting', count(client.mqueue_len), `and ${count(client.inflight_cnt)} unacknowledged`],
+      ['Queued', count(client.mqueue_len), `${count(client.inflight_cnt)} in flight`],
       ['Dropped', count(client.mqueue_dropped), Object.keys(why.data?.drops ?? {}).join(', ')],
     ])}
     ${trace && html`
-      <h2>Packets${trace.leftOut > 0 && `, without ${count(trace.leftOut)} that came too fast`}</h2>
+      <h2>Packets${trace.leftOut > 0 && ` (${count(trace.leftOut)} omitted due to high volume)`}</h2>
       ${table(trace.lines, [['Time', ([at]) => clock(at), 'tight'], ['Packet', ([, line]) => code(line)]])}`}
     <div class="columns">
-      <section><h2>Lately</h2>${!why.error && incidents(why.data?.incidents)}</section>
+      <section><h2>Recent events</h2>${!why.error && incidents(why.data?.incidents)}</section>
       <section>
         <h2>Subscriptions</h2>
-        ${table(subscriptions, [['Filter', (one) => code(one.topic)], ['QoS', (one) => one.qos, 'right']])}
+        ${table(subscriptions, [['Topic', (one) => code(one.topic)], ['QoS', (one) => one.qos, 'right']])}
       </section>
     </div>
     ${asCommand(['primer', 'why', '--', clientid, topic], url('/why', { client: clientid, topic }))}`;

@@ -11,14 +11,14 @@ const isAbsent = ({ state }) => state === 'silent' || state === 'lost';
 
 /** @param {import('../live.js').Schemas['Member']} node */
 const notes = (node) => [
-  isAbsent(node) && `not heard for ${span(node.heard_ms_ago)}`,
-  node.through && `reached through ${node.through}`,
-  node.clock && `its clock is ${node.clock}`,
+  isAbsent(node) && `last seen ${span(node.heard_ms_ago)} ago`,
+  node.through && `reachable via ${node.through}`,
+  node.clock && `clock is ${node.clock}`,
   node.is_draining && 'draining',
   node.is_rebalancing && 'rebalancing',
-  node.is_unwritable ? 'its disk takes no writes' : node.is_full && 'full',
-  node.is_unsteady && 'comes and goes',
-  node.is_slow && 'messages to or from it wait for seconds',
+  node.is_unwritable ? 'disk is not writable' : node.is_full && 'full',
+  node.is_unsteady && 'unstable connection',
+  node.is_slow && 'high latency',
 ].filter(Boolean).map((text) => trouble('warning', text));
 
 const rowOf = (overview, node) => overview.nodes.find(({ name }) => name === node.name);
@@ -66,9 +66,9 @@ function card(node) {
   const clients = row && plural(row.connected, 'client');
   const state = node.state === 'here' ? 'this node' : node.state;
   const disk = ({ file_bytes, limit_bytes }) => html`
-    <div><small>Disk, of ${bytes(limit_bytes)}</small>${bytes(file_bytes)}${meter(file_bytes / limit_bytes)}</div>`;
+    <div><small>Disk (limit ${bytes(limit_bytes)})</small>${bytes(file_bytes)}${meter(file_bytes / limit_bytes)}</div>`;
   const rate = (label, name) => html`
-    <div><small>${label}</small>${about(row[name])}/s${course((one) => rowOf(one, node)?.[name] ?? 0)}</div>`;
+    <div><small>${label}</small>${about(row[name])}/s${course((one) => rowOf(one, node)?.[name])}</div>`;
   return html`
     <section class="card">
       <h2>${node.name} <span class="badge ${isAbsent(node) ? 'fault' : ''}">${state}</span></h2>
@@ -77,9 +77,9 @@ function card(node) {
       ${row && html`
         <div class="loads">
           <div><small>Connected</small><a href=${href('clients', { node: node.name })}>${clients}</a></div>
-          ${rate('In', 'in_rate')}${rate('Out', 'out_rate')}${row.store && disk(row.store)}
+          ${rate('Incoming', 'in_rate')}${rate('Outgoing', 'out_rate')}${row.store && disk(row.store)}
         </div>`}
-      ${Boolean(node.waiting_bytes) && html`<small>${bytes(node.waiting_bytes)} wait for the link</small>`}
+      ${Boolean(node.waiting_bytes) && html`<small>${bytes(node.waiting_bytes)} queued for this node</small>`}
       ${isAbsent(node) && html`<div class="row">${forget(node.name)}</div>`}
     </section>`;
 }
@@ -87,22 +87,22 @@ function card(node) {
 /** @param {import('../live.js').Schemas['Heal']} heal */
 const report = (heal) => html`
   <section>
-    <h2>Merged at ${clock(heal.id)}, after ${span(heal.duration_ms)} apart, as ${heal.node} saw it</h2>
-    ${!heal.is_complete && trouble('warning', 'messages were still being copied at the time of this report')}
+    <h2>Partition healed at ${clock(heal.id)} after ${span(heal.duration_ms)} (reported by ${heal.node})</h2>
+    ${!heal.is_complete && trouble('warning', 'replication was still in progress when this report was created')}
     ${figures([
-      [`This side: ${[...heal.this_side].sort().join(', ')}`, count(heal.under_replicated), 'accepted with too few copies'],
-      [`Other side: ${[...heal.other_side].sort().join(', ')}`, count(heal.merged), 'messages came from there'],
+      [`This side: ${[...heal.this_side].sort().join(', ')}`, count(heal.under_replicated), 'under-replicated'],
+      [`Other side: ${[...heal.other_side].sort().join(', ')}`, count(heal.merged), 'messages merged'],
     ])}
     ${table(Object.entries({
-      ...Object.fromEntries(Object.entries(heal.merged_by_queue).map(([name, all]) => [`Messages for ${name}`, all])),
+      ...Object.fromEntries(Object.entries(heal.merged_by_queue).map(([name, all]) => [`Merged into ${name}`, all])),
       'Queues taken over': heal.queues_adopted,
       'Sessions taken over': heal.sessions_adopted + heal.sessions_moved,
-      'Wills taken over': heal.wills_adopted,
-      'Wills withdrawn': heal.wills_withdrawn,
-      'Clients on both sides': heal.conflicts,
+      'Will messages taken over': heal.wills_adopted,
+      'Will messages canceled': heal.wills_withdrawn,
+      'Clients connected on both sides': heal.conflicts,
     }).filter(([, all]) => all > 0), [
-      [`At ${heal.node}`, ([name]) => name],
-      ['Number', ([, all]) => count(all), 'right'],
+      [`On ${heal.node}`, ([name]) => name],
+      ['Count', ([, all]) => count(all), 'right'],
     ], { empty: null })}
     ${heal.changed_on_both_sides.length > 0 && html`
       <details>
@@ -118,24 +118,24 @@ export function Cluster() {
   const heals = useGet('/cluster/heals', {}, hasOthers).data?.heals ?? [];
   if (!data) return html`<h1>Cluster</h1>${pending(error)}`;
   if (!hasOthers) {
-    const text = 'With a second node, messages outlive the loss of this one. This command prints an invitation:';
-    return html`<h1>This broker is alone</h1>${hint(text, 'primer cluster create')}`;
+    const text = 'Add a second node to keep messages safe if this one fails. To create a cluster, run:';
+    return html`<h1>Standalone broker</h1>${hint(text, 'primer cluster create')}`;
   }
   const nodes = [...data.nodes].sort((a, b) => a.zone.localeCompare(b.zone) || a.name.localeCompare(b.name));
   const absent = data.nodes.filter(isAbsent).length;
-  const calm = `All ${data.nodes.length} nodes ${ready?.is_ready ? 'have caught up' : 'answer'}`;
-  const title = absent ? `${plural(absent, 'node does', 'nodes do')} not answer` : calm;
+  const calm = `All ${data.nodes.length} nodes ${ready?.is_ready ? 'are in sync' : 'are reachable'}`;
+  const title = absent ? `${plural(absent, 'node is', 'nodes are')} unreachable` : calm;
   const zones = new Set(nodes.map(({ zone }) => zone).filter(Boolean)).size;
   const blocked = data.blocked.map(({ from, to }) => `${from} → ${to}`);
   return html`
-    ${heading(title, ready?.is_ready && 'This node may be restarted now.')}
-    ${ready?.objections.map((text) => html`<p class="notice warning">▲ Do not stop this node now: ${prose(text)}</p>`)}
+    ${heading(title, ready?.is_ready && 'It is safe to restart this node.')}
+    ${ready?.objections.map((text) => html`<p class="notice warning">▲ Unsafe to stop this node: ${prose(text)}</p>`)}
     ${blocked[0] && html`<p class="notice warning">▲ No direct link: ${blocked.join(', ')}</p>`}
     <div class="wide">${figures([
       ['Nodes', `${nodes.length - absent} of ${nodes.length}`, zones > 0 && `in ${plural(zones, 'zone')}`],
       ['Clients', count(frame().connected), course((one) => one.connected)],
-      ['In', `${about(frame().in_rate)}/s`, course((one) => one.in_rate)],
-      ['Out', `${about(frame().out_rate)}/s`, course((one) => one.out_rate)],
+      ['Incoming', `${about(frame().in_rate)}/s`, course((one) => one.in_rate)],
+      ['Outgoing', `${about(frame().out_rate)}/s`, course((one) => one.out_rate)],
     ])}</div>
     <div class="site">${picture(nodes, data.blocked)}<div class="nodes">${nodes.map(card)}</div></div>
     <div class="columns">${[...heals].reverse().map(report)}</div>

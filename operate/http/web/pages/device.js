@@ -16,7 +16,12 @@ import {
 /** Minimum time between two requests that can make the broker read the whole registry. */
 export const SCAN_INTERVAL_MS = 5_000;
 
-export const ENROLMENTS = { seen: 'not registered', added: 'added', claimed: 'by claim', pending: 'pending' };
+export const ENROLMENTS = {
+  seen: 'not registered',
+  added: 'registered',
+  claimed: 'self-registered',
+  pending: 'pending',
+};
 
 const BAN_SECONDS = { '1 hour': 3_600, '1 day': 86_400, '7 days': 7 * 86_400, '30 days': 30 * 86_400 };
 
@@ -36,7 +41,7 @@ export function presence({ online, since }) {
 
 /** @param {Row} device */
 export const marks = ({ enrolment, banned }) =>
-  [enrolment === 'pending' && trouble('warning', 'waits for approval'), banned && trouble('fault', 'banned')];
+  [enrolment === 'pending' && trouble('warning', 'pending approval'), banned && trouble('fault', 'banned')];
 
 /** @param {Row} device */
 export const approval = ({ id, enrolment }) =>
@@ -46,18 +51,18 @@ export const approval = ({ id, enrolment }) =>
 export function showSecrets(show, devices) {
   const [{ id, secret }, isAlone] = [devices[0], devices.length === 1];
   const text = isAlone ? secret : devices.map((one) => `${one.id}\t${one.secret}`).join('\n');
-  show(isAlone ? `Secret of ${id}` : 'Secrets', 'A device connects with its secret as the password.', text);
+  show(isAlone ? `Secret for ${id}` : 'Device secrets', 'Use the secret as the device’s MQTT password.', text);
 }
 
 /** @param {Details} device */
 const facts = ({ id, online, reason, address, node, user, version, enrolment, claim }) => [
   !online && reason?.replaceAll('_', ' '),
   address && `from ${address}`,
-  node && `at ${node}`,
+  node && `on ${node}`,
   user && `user ${user}`,
   version && `MQTT\u00a0${version}`,
-  enrolment !== 'pending' && (claim ? `by the claim ${claim}` : ENROLMENTS[enrolment]),
-  !isSparkplug(id) && link('clients', id, 'client\u00a0→'),
+  enrolment !== 'pending' && (claim ? `registered with claim ${claim}` : ENROLMENTS[enrolment]),
+  !isSparkplug(id) && link('clients', id, 'View\u00a0client'),
 ].filter(Boolean).map((fact) => [' · ', fact]);
 
 export function Device({ query: { name: id, twin } }) {
@@ -70,9 +75,9 @@ export function Device({ query: { name: id, twin } }) {
     ${marks(device)}
     ${figures([
       ['Connections', count(device.connects), device.first_seen && `first seen ${clock(device.first_seen)}`],
-      ['Refused', count(device.refusals)],
+      ['Rejected', count(device.refusals)],
       ['Published', count(device.messages)],
-      ['Traffic', bytes(device.bytes), 'since the broker’s start'],
+      ['Traffic', bytes(device.bytes), 'since startup'],
     ])}
     ${hasTwins && html`<${Twins} id=${id} names=${device.twins} name=${twin ?? ''} />`}
     <div class="columns">
@@ -89,16 +94,16 @@ function actions(device, show) {
   const { id, enrolment } = device;
   const register = async () => showSecrets(show, (await request('post', '/devices', {}, { ids: [id] })).devices);
   const renew = async () => showSecrets(show, [await request('put', '/devices/{id}', { id }, { secret: true })]);
-  const rebirth = () => request('post', '/devices/{id}/rebirth', { id }).then(() => 'The edge node has been asked.');
+  const rebirth = () => request('post', '/devices/{id}/rebirth', { id }).then(() => 'Rebirth requested.');
   const remove = () => request('delete', '/devices/{id}', { id }).then(() => location.assign(href('devices')));
   return [
     approval(device),
-    isSparkplug(id) && action('operator', 'Rebirth', rebirth),
+    isSparkplug(id) && action('operator', 'Request rebirth', rebirth),
     enrolment === 'seen' && !isSparkplug(id) &&
-      action('administrator', 'Register', register, `Register ${id}? From then on, the device needs its secret.`),
+      action('administrator', 'Register', register, `Register ${id}? It will need its secret to connect.`),
     ['added', 'claimed'].includes(enrolment) &&
-      action('administrator', 'New secret', renew, `Disconnect ${id}, and replace its secret?`),
-    action('administrator', 'Remove', remove, `Remove ${id} with its secret, session, twins and announcements?`),
+      action('administrator', 'Regenerate secret', renew, `Regenerate the secret for ${id}? It will be disconnected.`),
+    action('administrator', 'Delete device', remove, `Delete ${id} and its secret, session, twins and discovery data?`),
   ];
 }
 
@@ -106,22 +111,22 @@ function actions(device, show) {
 function Ban({ device: { id: who, banned } }) {
   const bans = useGet('/banned', { limit: 1000 }, banned, SCAN_INTERVAL_MS).data?.data;
   const { until = 'infinity', by, reason } = bans?.find((one) => one.as === 'clientid' && one.who === who) ?? {};
-  const ban = ({ time, reason }) => confirm(`Disconnect ${who}, and ban it for ${time}?`) && request('post', '/banned',
+  const ban = ({ time, reason }) => confirm(`Disconnect ${who} and ban it for ${time}?`) && request('post', '/banned',
     {}, { as: 'clientid', who, reason, until: Math.round(frame().unix_ms / 1e3) + BAN_SECONDS[time] });
-  if (!banned) return form('Ban', ban, field('Reason', 'reason'), choice('For', 'time', Object.keys(BAN_SECONDS)));
+  if (!banned) return form('Ban', ban, field('Reason', 'reason'), choice('Duration', 'time', Object.keys(BAN_SECONDS)));
   const lift = () => request('delete', '/banned/{as}/{who}', { as: 'clientid', who });
   return html`
     <p>Banned${by && ` by ${by}`}${until !== 'infinity' && ` until ${clock(until)}`}${reason && `: ${reason}`}</p>
-    <div class="row">${action('operator', 'Lift the ban', lift)}</div>`;
+    <div class="row">${action('operator', 'Unban', lift)}</div>`;
 }
 
 /** @param {Details} device */
 function labels({ id, groups, tags }) {
   const change = (fields) => request('put', '/devices/{id}', { id }, fields);
   const regroup = (question, groups) =>
-    confirm(`${question}? The device has to connect again.`) && change({ groups: [...new Set(groups)] });
-  const leave = (group) => () => regroup(`Take ${id} out of ${group}`, groups.filter((one) => one !== group));
-  const join = ({ group }) => regroup(`Put ${id} into ${group}`, [...groups, group]);
+    confirm(`${question}? The device will be disconnected.`) && change({ groups: [...new Set(groups)] });
+  const leave = (group) => () => regroup(`Remove ${id} from ${group}`, groups.filter((one) => one !== group));
+  const join = ({ group }) => regroup(`Add ${id} to ${group}`, [...groups, group]);
   const untag = (name) => () => change({ tags: { [name]: null } });
   const tag = ({ name, value }) => change({ tags: { [name]: value } });
   return html`
@@ -179,9 +184,9 @@ function Twin({ thing, name, exists }) {
     setDraft(null);
   }
   if (exists && !data) return pending(error);
-  const agreement = delta ? `▲ Desired, and not yet reported: ${Object.keys(delta).join(', ')}` : '';
+  const agreement = delta ? `▲ Out of sync: ${Object.keys(delta).join(', ')}` : '';
   return html`
-    <p class=${delta ? 'warning' : 'muted'}>${agreement || (data ? `Version ${data.version}` : 'None yet.')}</p>
+    <p class=${delta ? 'warning' : 'muted'}>${agreement || (data ? `Version ${data.version}` : 'No twin yet.')}</p>
     <div class="columns">
       <div>
         <small>Desired</small>

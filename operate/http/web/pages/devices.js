@@ -35,9 +35,9 @@ function Registry({ query }) {
     ])}
     <${List} query=${query} />
     ${may('administrator') && html`
-      <h2>New devices</h2>
-      ${form('Add', add,
-        field('Client identifiers', 'ids', { required: true, placeholder: 'pump-1, pump-2' }),
+      <h2>Register devices</h2>
+      ${form('Register', add,
+        field('Client IDs', 'ids', { required: true, placeholder: 'pump-1, pump-2' }),
         field('Groups', 'groups'))}`}
     <${Claims} show=${show} />
     ${dialog}
@@ -49,14 +49,14 @@ function List({ query: { filter = '', group = '', state, after } }) {
   const values = { match, group, after, limit: PAGE_ROWS, ...FILTERS[state] };
   const { data, error } = useGet('/devices', values, true, SCAN_INTERVAL_MS);
   const empty = filter || group || state || after
-    ? 'No device matches.'
-    : hint('Each client with an identifier of its own appears here. Register one:', 'primer device create pump-1');
+    ? 'No matching devices'
+    : hint('No devices yet. Connect a client with a client ID, or register one:', 'primer device create pump-1');
   return html`
     <div class="row tools">
       <div role="search" key=${`${filter}/${group}`}>
         ${form('Search', (asked) => go({ ...asked, after: '' }),
           field('Name contains', 'filter', { type: 'search', defaultValue: filter }),
-          field('In group', 'group', { type: 'search', defaultValue: group }))}
+          field('Group', 'group', { type: 'search', defaultValue: group }))}
       </div>
       <div role="group" aria-label="State">${switches('state', STATES, { after: '' })}</div>
     </div>
@@ -64,8 +64,8 @@ function List({ query: { filter = '', group = '', state, after } }) {
       ['Device', (one) => [link('devices', one.id), marks(one)]],
       ['Registration', (one) => ENROLMENTS[one.enrolment], 'wide'],
       ['Groups', (one) => one.groups.join(', '), 'wide'],
-      ['From', (one) => one.address, 'wide'],
-      ['Presence', (one) => approval(one) || presence(one), 'right'],
+      ['Address', (one) => one.address, 'wide'],
+      ['Status', (one) => approval(one) || presence(one), 'right'],
     ], { empty, error, key: (one) => one.id })}
     <div class="row pager">
       ${after && html`<a href=${here({ after: '' })}>← First page</a>`}
@@ -78,26 +78,26 @@ function Claims({ show }) {
   async function create({ names, count, days, groups, approve }) {
     const claim = { names, count: Number(count), seconds: days * 86_400, groups: words(groups), approve };
     const { key, secret } = await request('post', '/claims', {}, claim);
-    const advice = 'The firmware connects as the user `provision`, and sends these fields to `/provision/request`.';
-    show('New claim', advice, JSON.stringify({ provisionDeviceKey: key, provisionDeviceSecret: secret }, null, 2));
+    const hint = 'Devices connect as user `provision` and publish this JSON to `/provision/request`.';
+    show('New claim', hint, JSON.stringify({ provisionDeviceKey: key, provisionDeviceSecret: secret }, null, 2));
   }
   const remove = ({ key, names }) => action('administrator', 'Delete',
-    () => request('delete', '/claims/{key}', { key }), `Delete the claim for ${names}? Its devices stay.`);
+    () => request('delete', '/claims/{key}', { key }), `Delete the claim for ${names}? Its devices will be kept.`);
   const notes = ({ key, approve, groups }) =>
-    [`key ${key}`, approve === 'manual' && 'with approval', groups.join(', ')].filter(Boolean).join(' · ');
-  const left = ({ until }) => (until > frame().unix_ms ? `in ${span(until - frame().unix_ms)}` : 'over');
+    [`key ${key}`, approve === 'manual' && 'manual approval', groups.join(', ')].filter(Boolean).join(' · ');
+  const left = ({ until }) => (until > frame().unix_ms ? `in ${span(until - frame().unix_ms)}` : 'expired');
   return html`
-    <h2>Claims</h2>
+    <h2>Provisioning claims</h2>
     ${table(data?.claims, [
-      ['Names', (one) => html`${code(one.names)}<small>${notes(one)}</small>`],
+      ['Name pattern', (one) => html`${code(one.names)}<small>${notes(one)}</small>`],
       ['Used', (one) => `${count(one.used)} of ${count(one.count)}`, 'right'],
-      ['End', left, 'right'],
+      ['Expires', left, 'right'],
       ['', remove, 'right'],
-    ], { empty: 'None. With a claim, new devices register themselves.', error, key: (one) => one.key })}
+    ], { empty: 'No claims yet. A claim lets devices register themselves.', error, key: (one) => one.key })}
     ${may('administrator') && form('Create claim', create,
-      field('Allowed names', 'names', { required: true, placeholder: 'pump-*' }),
-      field('Groups of the devices', 'groups'),
-      field('Number of devices', 'count', { required: true, type: 'number', min: 1, defaultValue: '100' }),
-      field('Days', 'days', { required: true, type: 'number', min: 1, defaultValue: '7' }),
+      field('Name pattern', 'names', { required: true, placeholder: 'pump-*' }),
+      field('Assign to groups', 'groups'),
+      field('Max devices', 'count', { required: true, type: 'number', min: 1, defaultValue: '100' }),
+      field('Valid for (days)', 'days', { required: true, type: 'number', min: 1, defaultValue: '7' }),
       choice('Approval', 'approve', ['auto', 'manual']))}`;
 }

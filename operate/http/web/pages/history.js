@@ -5,21 +5,21 @@ import { clock, count, span } from '../format.js';
 import { may } from '../live.js';
 import { here, html, incidents, switches, table } from '../ui.js';
 
-const KINDS = { '': 'All', drop: 'Drops', refusal: 'Refusals', ending: 'Endings', change: 'Changes' };
+const KINDS = { '': 'All', drop: 'Drops', refusal: 'Rejections', ending: 'Disconnects', change: 'Changes' };
 
-const AUDITS = { '': 'All', change: 'Changes', sign_in: 'Sign-ins', refusal: 'Refusals' };
-const VERBS = { change: 'changed by', sign_in: 'signed in:', refusal: 'refused:' };
+const AUDITS = { '': 'All', change: 'Changes', sign_in: 'Sign-ins', refusal: 'Rejections' };
+const ACTIONS = { change: 'Change', sign_in: 'Sign-in', refusal: 'Rejected' };
 
 function Audit({ kind, page }) {
   const trail = useGet('/audit', { kind, page, limit: 20 }).data;
-  const who = (one) => [`${VERBS[one.kind]} ${one.user ?? one.client}`, one.from, `at ${one.node}`].join(' · ');
+  const who = (one) => [ACTIONS[one.kind], one.user ?? one.client, one.from, `on ${one.node}`].join(' · ');
   return html`
-    <h2>Audit trail</h2>
+    <h2>Audit log</h2>
     <div class="row">${switches('audit', AUDITS, { older: '' })}</div>
     ${table(trail?.data, [
       ['Time', (one) => clock(one.unix_ms), 'tight'],
-      ['Entry', (one) => html`${one.count > 1 && `${count(one.count)} × `}${one.what}<small>${who(one)}</small>`],
-    ], { empty: 'No entries.' })}
+      ['Event', (one) => html`${one.count > 1 && `${count(one.count)} × `}${one.what}<small>${who(one)}</small>`],
+    ], { empty: 'No entries' })}
     ${trail?.meta.hasnext && html`<p><a href=${here({ older: trail.meta.page + 1 })}>Older →</a></p>`}`;
 }
 
@@ -35,11 +35,11 @@ export function History({ query: { kind, page, audit, older } }) {
         ${lately?.meta.hasnext && html`<p><a href=${here({ page: lately.meta.page + 1 })}>Older →</a></p>`}
       </section>
       <section>
-        <h2>Past alarms</h2>
+        <h2>Alarm history</h2>
         ${table(ended, [
-          ['From', (one) => clock(one.activate_at), 'tight'],
+          ['Activated', (one) => clock(one.activate_at), 'tight'],
           ['Alarm', (one) => one.message],
-          ['For', (one) => span(one.duration), 'right'],
+          ['Duration', (one) => span(one.duration), 'right'],
         ])}
         ${may('administrator') && html`<${Audit} kind=${audit} page=${older} />`}
       </section>

@@ -34,29 +34,29 @@ export function Overview({ query }) {
   const store = storeOf(now);
   const budget = store?.daily_budget_bytes;
   return html`
-    <h1>${now.alarms.length ? `${plural(now.alarms.length, 'thing needs', 'things need')} you` : 'All is well'}</h1>
+    <h1>${now.alarms.length ? plural(now.alarms.length, 'active alarm') : 'No active alarms'}</h1>
     ${alarmList(now.alarms)}
     ${figures([
-      ['Clients', count(now.connected), `${count(now.away)} away`],
-      ['In', `${about(now.in_rate)}/s`, course((one) => one.in_rate)],
-      ['Out', `${about(now.out_rate)}/s`, course((one) => one.out_rate)],
-      ['Waiting', count(now.waiting), 'in sessions and queues'],
-      ['Dropped or refused', about(dropped), `in the last ${span(Math.min(now.uptime_ms, 864e5))}`],
+      ['Clients', count(now.connected), `${count(now.away)} offline`],
+      ['Incoming', `${about(now.in_rate)}/s`, course((one) => one.in_rate)],
+      ['Outgoing', `${about(now.out_rate)}/s`, course((one) => one.out_rate)],
+      ['Queued', count(now.waiting), 'in sessions and queues'],
+      ['Dropped or rejected', about(dropped), `in the last ${span(Math.min(now.uptime_ms, 864e5))}`],
       store
-        ? ['Written today', bytes(store.written_today_bytes), budget ? `of ${bytes(budget)}` : '']
-        : ['Written today', '–', 'in memory only'],
+        ? ['Disk writes today', bytes(store.written_today_bytes), budget ? `of ${bytes(budget)}` : '']
+        : ['Disk writes today', '–', 'in memory only'],
     ])}
     <div class="history">
       ${switches('range', { '': '1 h', day: '24 h' })}
-      <h2>Messages a second</h2>
+      <h2>Message rate (per second)</h2>
       ${timeline(points, TRAFFIC)}
     </div>
-    <h2>Busiest clients</h2>
+    <h2>Top publishers</h2>
     ${table(busiest(past().slice(-30)), [
-      ['Client', (one) => link('clients', one.id)],
-      ['Publishes', (one) => `${about(one.in_rate)}/s`, 'right'],
+      ['Client ID', (one) => link('clients', one.id)],
+      ['Messages', (one) => `${about(one.in_rate)}/s`, 'right'],
       ['Traffic', (one) => `${bytes(one.byte_rate)}/s`, 'right'],
-    ], { empty: hint('Nobody publishes. Try:', 'primer pub -t demo -m hello ') })}
+    ], { empty: hint('No active publishers. Publish a test message:', 'primer pub -t demo -m hello') })}
     <${History} query=${query} />
     ${asCommand(['primer', 'top'], url('/overview'))}`;
 }

@@ -10,7 +10,7 @@ import { frame, may } from '../live.js';
 import { alarmList, sendBack } from '../remedies.js';
 import {
   Dialog, Payload, action, asCommand, code, field, figures, filter, form, go, heading, here, hint, href, html, link,
-  pending, switches, table, tank, trouble,
+  pending, requiresRole, switches, table, tank, trouble,
 } from '../ui.js';
 
 export const Queues = ({ query }) => html`<${query.name ? Queue : List} query=${query} />`;
@@ -38,19 +38,21 @@ function outlook(queue) {
 function List({ query }) {
   const { data, error } = useGet('/overview', { filter: query.filter });
   const total = (name) => sum(data?.queues.map((one) => one[name]) ?? []);
-  const length = (name) => course((one) => one.queues.find((queue) => queue.name === name)?.messages ?? 0);
+  const length = (name) => course((one) => one.queues.find((queue) => queue.name === name)?.messages);
   const hasFrames = (name) => frame().queues.some((one) => one.name === name);
-  const empty = query.filter ? 'No such queue.' : hint('No queue yet. Try:', "primer pub -t '$queue/jobs' -m hello");
+  const empty = query.filter
+    ? 'No matching queues'
+    : hint('No queues yet. Publish to a queue to create it:', "primer pub -t '$queue/jobs' -m hello");
   return html`
-    ${heading('Queues', 'Each message waits until a consumer has finished it.', creator('queue', QUEUE))}
+    ${heading('Queues', 'Hold messages until a consumer acknowledges them.', creator('queue', QUEUE))}
     ${alarmList(frame().alarms.filter((one) => one.queue))}
     ${data?.queues[0] && figures([
-      ['Waiting', count(total('messages'))],
-      ['In', `${about(total('in_rate'))}/s`],
-      ['Out', `${about(total('out_rate'))}/s`],
+      ['Queued', count(total('messages'))],
+      ['Incoming', `${about(total('in_rate'))}/s`],
+      ['Outgoing', `${about(total('out_rate'))}/s`],
       ['Consumers', count(total('consumers'))],
     ])}
-    <div class="row">${filter('Name contains')}</div>
+    <div class="row">${filter('Filter by name')}</div>
     ${table(data?.queues, [
       ['Queue', (one) => [link('queues', one.name), one.is_paused && ' (paused)']],
       ['Trend', (one) => hasFrames(one.name) && length(one.name), 'wide'],
@@ -59,9 +61,9 @@ function List({ query }) {
       ['In/s', (one) => about(one.in_rate), 'right wide'],
       ['Out/s', (one) => about(one.out_rate), 'right wide'],
       ['Consumers', (one) => count(one.consumers), 'right wide'],
-      ['Outlook', outlook, 'right tight'],
+      ['Forecast', outlook, 'right tight'],
     ], { empty, error })}
-    ${data?.queues.length === 100 && html`<p class="muted">These are the 100 longest. The filter finds the others.</p>`}
+    ${data?.queues.length === 100 && html`<p class="muted">Showing the 100 longest. Use the filter to find others.</p>`}
     ${data?.queues[0] && html`<${History} kind="queue" name=${data.queues[0].name} isNamed />`}
     ${asCommand(['primer', 'queue', 'ls'], url('/queues'))}`;
 }
@@ -74,11 +76,11 @@ function actions(queue) {
   return [
     sendBack(name),
     is_paused
-      ? action('operator', 'Resume deliveries', post('/queues/{name}/resume'))
-      : action('operator', 'Pause deliveries', post('/queues/{name}/pause')),
+      ? action('operator', 'Resume delivery', post('/queues/{name}/resume'))
+      : action('operator', 'Pause delivery', post('/queues/{name}/pause')),
     editor('queue', QUEUE, queue),
-    action('operator', 'Purge', post('/queues/{name}/purge'), `Purge ${all} of ${name}?`),
-    action('administrator', 'Delete', remove, `Delete ${name}, with ${all}?`),
+    action('operator', 'Purge', post('/queues/{name}/purge'), `Purge ${all} from ${name}?`),
+    action('administrator', 'Delete', remove, `Delete ${name} and its ${all}?`),
   ];
 }
 
@@ -96,17 +98,17 @@ function Queue({ query }) {
   const pace = (group) => {
     const { consumers, pending, waiting, by_key } = group;
     const leased = leasedOf(group);
-    if (!consumers) return 'no consumer';
+    if (!consumers) return 'no consumers';
     if (queue.is_paused) return 'paused';
     const isHeldUp = leased !== undefined && pending > leased + waiting;
-    if (isHeldUp) return by_key ? 'waits for keys or consumers' : 'consumers at their limit';
+    if (isHeldUp) return by_key ? 'waiting for keys or consumers' : 'consumers at capacity';
     const ownsBacklog = 2 * pending > queue.messages;
-    if (ownsBacklog && row && isFallingBehind(row)) return 'falls behind';
-    return leased === undefined ? '' : 'keeps up';
+    if (ownsBacklog && row && isFallingBehind(row)) return 'falling behind';
+    return leased === undefined ? '' : 'keeping up';
   };
   const facts = html`
-    ${queue.is_kept ? 'on the disk' : 'in memory only'}${queue.is_paused && ' · paused'}
-    ${queue.leader && ` · leader ${queue.leader} · copies at ${queue.copies_at?.join(', ')}`}
+    ${queue.is_kept ? 'durable' : 'in memory only'}${queue.is_paused && ' · paused'}
+    ${queue.leader && ` · leader ${queue.leader} · replicas on ${queue.copies_at?.join(', ')}`}
     ${queue.dead_letters > 0 && [' · ', link('queues', `$dead/${name}`, plural(queue.dead_letters, 'dead letter'))]}`;
   return html`
     ${heading(name, facts, actions(queue))}
@@ -114,22 +116,22 @@ function Queue({ query }) {
     ${figures([
       ['Messages', count(queue.messages), `${ofLimit(queue.definition.max_messages)}${bytes(queue.bytes)}`],
       ['Oldest', queue.oldest_unix_ms ? span(frame().unix_ms - queue.oldest_unix_ms) : '–'],
-      ['In, out', row ? `${about(row.in_rate)}/s, ${about(row.out_rate)}/s` : '–'],
-      ['Outlook', row ? outlook(row) : '–'],
+      ['In / out', row ? `${about(row.in_rate)}/s, ${about(row.out_rate)}/s` : '–'],
+      ['Forecast', row ? outlook(row) : '–'],
     ])}
     <${History} kind="queue" name=${name} />
-    <h2>Groups</h2>
+    <h2>Consumer groups</h2>
     ${table(queue.groups, [
       ['Group', (one) => html`${one.name}<small>${pace(one)}</small>`],
       ['Consumers', (one) => count(one.consumers), 'right'],
-      ['Unfinished', (one) => count(one.pending), 'right'],
-      ['At consumers', (one) => leasedOf(one)?.toLocaleString('en') ?? '–', 'right wide'],
+      ['Pending', (one) => count(one.pending), 'right'],
+      ['Unacked', (one) => leasedOf(one)?.toLocaleString('en') ?? '–', 'right wide'],
       ['Delayed', (one) => count(one.waiting), 'right wide'],
-    ], { empty: 'Nobody has consumed from this queue.' })}
+    ], { empty: 'No consumer groups' })}
     <small>${row?.clients[0] && `Consumers: ${row.clients.join(', ')}`}</small>
-    ${row?.at_limit[0] && trouble('warning', `At their limit of unacknowledged messages: ${row.at_limit.join(', ')}`)}
+    ${row?.at_limit[0] && trouble('warning', `Consumers at their in-flight limit: ${row.at_limit.join(', ')}`)}
     <h2>Messages</h2>
-    ${may('operator') ? html`<${Messages} query=${query} />` : html`<p class="muted">Operators see the messages.</p>`}
+    ${may('operator') ? html`<${Messages} query=${query} />` : requiresRole('operator', 'Viewing messages')}
     <details class="command">
       <summary>Definition</summary>
       <pre>${JSON.stringify(queue.definition, null, 2)}</pre>
@@ -158,7 +160,7 @@ function Messages({ query: { name, from, topic } }) {
       ['Topic', (one) => code(one.topic), 'wide'],
       ['Payload', (one) => html`${code(preview(fromBase64(one.payload)))}<small>${death(one.dead)}</small>`],
       ['State', (one) => one.state, 'wide'],
-      ['', (one) => action('operator', 'Show', show(one)), 'right'],
+      ['', (one) => action('operator', 'View', show(one)), 'right'],
     ], { error })}
     ${data?.meta.hasnext && html`<p><a href=${here({ from: data.meta.cursor })}>Next page →</a></p>`}
     ${picked && html`

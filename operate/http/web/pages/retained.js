@@ -19,14 +19,14 @@ function origin(one) {
   const age = one.publish_at ? `${span(frame().unix_ms - Date.parse(one.publish_at))} ago` : 'age unknown';
   return html`
     <small>${age}${one.from_clientid && ` by ${one.from_clientid}`} · QoS ${one.qos} · ${bytes(one.bytes)}</small>
-    ${COMMAND.test(one.topic) && trouble('warning', 'looks like a command: the device gets it again at each connect')}`;
+    ${COMMAND.test(one.topic) && trouble('warning', 'possible command: redelivered on every reconnect')}`;
 }
 
 const value = (one) => one.payload && code(` = ${preview(fromBase64(one.payload))}`);
 
 function remove({ topic }) {
   const work = () => request('delete', '/mqtt/retainer/message/{topic}', { topic });
-  return !topic.startsWith('$SYS/') && action('operator', 'Delete', work, `Delete the retained message of ${topic}?`);
+  return !topic.startsWith('$SYS/') && action('operator', 'Delete', work, `Delete the retained message on ${topic}?`);
 }
 
 function Message({ topic }) {
@@ -44,19 +44,19 @@ function Tree({ prefix = '', from, part }) {
   const levels = prefix.split('/').slice(0, -1);
   const path = levels.map((name, at) => [' › ', level(`${levels.slice(0, at + 1).join('/')}/`, `${name}/`)]);
   const hasLevels = tree?.prefixes.some((one) => one !== '$SYS/');
-  const first = hint('No client has retained a message. Try:', 'primer pub -r -t demo/lamp -m on');
-  const none = part || prefix ? 'None.' : first;
+  const first = hint('No retained messages yet. Publish one:', 'primer pub -r -t demo/lamp -m on');
+  const none = part || prefix ? 'No matching messages' : first;
   return html`
     <h1>Retained messages</h1>
-    <div class="row tools">${filter('Topic contains')}${views()}</div>
-    ${prefix && !part && html`<p>${level('', 'all')}${path}</p>`}
+    <div class="row tools">${filter('Filter by topic')}${views()}</div>
+    ${prefix && !part && html`<p>${level('', 'All topics')}${path}</p>`}
     ${tree && table(tree.prefixes, [['Level', (one) => level(one, one.slice(prefix.length))]], { empty: null })}
     ${table(part ? found?.data : tree?.messages, [
       ['Message', (one) => [link('topics', one.topic, code(one.topic)), value(one), origin(one)]],
       ['', remove, 'right'],
     ], { empty: hasLevels ? null : none, key: (one) => one.topic })}
     ${tree?.next && html`<p><a href=${here({ from: tree.next })}>Next page →</a></p>`}
-    ${found?.meta.hasnext && html`<p class="muted">These are the first 100.</p>`}
+    ${found?.meta.hasnext && html`<p class="muted">Showing the first 100 results.</p>`}
     ${asCommand(['primer', 'sub', '-v', '--retained-only', '-t', `${prefix}#`],
       part ? url('/mqtt/retainer/messages', { like_topic: part }) : url('/mqtt/retainer/tree', { prefix }))}`;
 }

@@ -6,7 +6,7 @@ import { History } from '../chart.js';
 import { Editor } from '../editor.js';
 import { clock, count, most, plural, sum } from '../format.js';
 import { frame, may, state } from '../live.js';
-import { alarmList } from '../remedies.js';
+import { RULE_FAULTS, alarmList } from '../remedies.js';
 import {
   action, asCommand, code, field, figures, form, go, heading, hint, html, link, pending, prose, table, trouble,
 } from '../ui.js';
@@ -17,38 +17,52 @@ const EXAMPLE = `rule("overheat", "plant/+/temp", |msg| {
 });
 `;
 
-export const Rules = ({ query }) => html`<${query.name && may('operator') ? Script : List} name=${query.name} />`;
+export const Rules = ({ query }) =>
+  html`<${query.name && may('operator') ? Script : List} name=${query.name} rule=${query.rule} />`;
 
-function List() {
+const alarmsOf = (id) => frame().alarms.filter(({ rule }) => rule === id);
+
+/** @param {import('../live.js').Schemas['Rule']} rule */
+function status({ id, is_resting }) {
+  const fault = is_resting ? 'suspended' : alarmsOf(id).map(({ name }) => RULE_FAULTS[name]).find(Boolean);
+  return fault ? trouble('fault', fault) : html`<small class="online">running</small>`;
+}
+
+/** Lists all rules, or only `rule` if an alarm or a flow has linked to it. */
+function List({ rule }) {
   const { data, error } = useGet('/rules', { limit: 1000 });
+  const rules = data?.data.filter(({ id }) => !rule || id === rule);
+  const alarms = rule ? alarmsOf(rule) : frame().alarms.filter(({ name }) => name.startsWith('rule_'));
+  const empty = rule ? 'Rule not found' : hint('No rules yet. Upload a script:', 'primer rule apply FILE');
   const scripts = useGet('/scripts', { limit: 1000 }, may('operator')).data?.data;
-  const total = (figure) => count(sum(data?.data.map(figure) ?? []));
+  const total = (figure) => count(sum(rules?.map(figure) ?? []));
   const failed = (one) => sum(Object.values(one.stats.failures));
-  const busiest = most(data?.data, (one) => one.stats.calls);
+  const busiest = most(rules, (one) => one.stats.calls);
   const notes = (one) => [
-    one.is_resting && trouble('fault', 'rests: too many calls have reached a limit'),
     one.last_failure && trouble('warning', one.last_failure),
     ...one.missing_fields.map(({ line, field, nearest }) =>
-      trouble('warning', `line ${line}: no payload has had "${field}"${nearest ? ` (nearest: "${nearest}")` : ''}`)),
+      trouble('warning', `line ${line}: field "${field}" not found${nearest ? `; did you mean "${nearest}"?` : ''}`)),
   ];
   return html`
-    ${heading('Rules', 'Scripts that filter, change and route messages.')}
-    ${alarmList(frame().alarms.filter((one) => one.name.startsWith('rule_')), true)}
+    ${heading('Rules', 'Filter, transform and route messages with scripts.')}
+    ${rule && html`<p class="notice">Showing rule ${rule} only. ${link('rules', '', 'Show all rules')}</p>`}
+    ${alarmList(alarms, true)}
     ${busiest && figures([
-      ['Calls', total((one) => one.stats.calls), 'since the start'],
+      ['Executions', total((one) => one.stats.calls), 'since startup'],
       ['Outputs', total((one) => one.stats.outputs)],
       ['Failed', total(failed)],
-      ['Waiting', total((one) => one.waiting ?? 0)],
+      ['Queued', total((one) => one.waiting ?? 0)],
     ])}
-    ${table(data?.data, [
+    ${table(rules, [
       ['Rule', (one) => [may('operator') ? link('rules', one.script, one.id) : one.id, notes(one)]],
-      ['From', (one) => code(one.source), 'wide'],
-      ['To', (one) => code(one.targets.join(', ')), 'wide'],
-      ['Waiting', (one) => count(one.waiting ?? 0), 'right wide'],
-      ['Calls', (one) => count(one.stats.calls), 'right'],
+      ['Status', status, 'tight'],
+      ['Source', (one) => code(one.source), 'wide'],
+      ['Targets', (one) => code(one.targets.join(', ')), 'wide'],
+      ['Queued', (one) => count(one.waiting ?? 0), 'right wide'],
+      ['Executions', (one) => count(one.stats.calls), 'right'],
       ['Outputs', (one) => count(one.stats.outputs), 'right'],
       ['Failed', (one) => count(failed(one)), 'right'],
-    ], { error, empty: hint('No rule is active. Rules filter, change and route:', 'primer rule apply FILE') })}
+    ], { error, empty })}
     ${busiest && html`<${History} kind="rule" name=${busiest.id} isNamed />`}
     ${may('operator') && html`
       <h2>Scripts</h2>
@@ -57,8 +71,8 @@ function List() {
         ['Active version', (one) => one.active ?? 'none', 'right'],
       ])}`}
     ${may('administrator') &&
-      form('Write', go, field('New script', 'name', { required: true, placeholder: 'heat.rhai' }))}
-    ${asCommand(['primer', 'rules', 'ls'], url('/rules'))}`;
+      form('New script', go, field('Script name', 'name', { required: true, placeholder: 'heat.rhai' }))}
+    ${asCommand(['primer', 'rule', 'ls'], url('/rules'))}`;
 }
 
 /** Returns the complete messages that this page has seen, for a rule without a history. */
@@ -80,7 +94,8 @@ function useFaults(name, text) {
     let isCurrent = true;
     const timer = setTimeout(async () => {
       const check = request('put', '/scripts/{name}', { name, check: true }, { text });
-      const said = await check.then(({ warnings }) => warnings.join('\n'), (error) => error.message);
+      const describe = ({ message, hint }) => (hint ? `${message}\nHint: ${hint}` : message);
+      const said = await check.then(({ warnings }) => warnings.join('\n'), describe);
       if (isCurrent) setFaults(said);
     }, 400);
     return () => ((isCurrent = false), clearTimeout(timer));
@@ -116,24 +131,27 @@ function Script({ name }) {
   const remove = () => request('delete', '/scripts/{name}', { name });
   const rollBack = ({ version }) => {
     const work = () => request('post', '/scripts/{name}/rollback', { name }, { version });
-    return action('administrator', 'Activate', work, `Make version ${version} of ${name} the active version?`);
+    return action('administrator', 'Activate', work, `Activate version ${version} of ${name}?`);
   };
   const hasFile = script?.versions.some(({ from }) => from === 'file');
-  const ofFile = hasFile ? ' Changes here override its file, also after a restart, until the file changes.' : '';
+  const ofFile = hasFile
+    ? ' Changes made here override the script file, even after a restart, until that file changes.'
+    : '';
   const lines = [...faults.matchAll(/^\S+?:(\d+):/gm)].map((match) => Number(match[1]));
   return html`
     <h1>${name}</h1>
     <p class="muted">${script?.active ? `version ${script.active} is active` : 'not active'}${draft && ' · edited'}</p>
     <small>${ofFile}</small>
+    ${alarmList(rules.flatMap(({ id }) => alarmsOf(id)), true)}
     <${Editor} text=${text} faults=${lines} change=${change} isReadOnly=${!may('administrator')} />
     ${faults && html`<pre role="alert" class="fault">✕ ${faults}</pre>`}
     <div class="row">
       ${action('administrator', 'Dry run', dryRun)}
       ${action('administrator', 'Apply', apply)}
-      ${draft !== null && action('administrator', 'Discard the edits', () => change(null), 'Discard the edits?')}
-      ${script?.active && action('administrator', 'Remove', remove, `End all rules of ${name}?${ofFile}`)}
+      ${draft !== null && action('administrator', 'Discard changes', () => change(null), 'Discard your changes?')}
+      ${script?.active && action('administrator', 'Delete', remove, `Delete ${name} and stop its rules?${ofFile}`)}
     </div>
-    ${may('administrator') && form('Try this message', tryMessage,
+    ${may('administrator') && form('Run test', tryMessage,
       field('Topic', 'topic', { required: true, placeholder: 'plant/7/temp' }),
       field('Payload', 'payload', { placeholder: '{"celsius": 81.5}', size: 48 }))}
     ${trial?.text === text && (trial.calls ? typedCalls(trial.calls) : differences(trial))}
@@ -142,10 +160,10 @@ function Script({ name }) {
     <h2>Versions</h2>
     ${table([...(script?.versions ?? [])].reverse(), [
       ['Version', (one) => one.version],
-      ['Made', (one) => `${clock(one.time)}, ${one.from}`],
+      ['Created', (one) => `${clock(one.time)} (${one.from})`],
       ['', (one) => (one.version === script?.active ? 'active' : rollBack(one)), 'right'],
     ])}
-    ${asCommand(['primer', 'rules', 'test', 'FILE', '--last', '500'], url('/scripts/{name}', { name }))}`;
+    ${asCommand(['primer', 'rule', 'test', 'FILE', '--last', '500'], url('/scripts/{name}', { name }))}`;
 }
 
 function Functions() {
@@ -155,12 +173,12 @@ function Functions() {
   return html`
     <details>
       <summary>Functions</summary>
-      <input type="search" aria-label="Find a function" placeholder="Find a function…" autocapitalize="off"
+      <input type="search" aria-label="Search functions" placeholder="Search functions…" autocapitalize="off"
         onInput=${(event) => setWanted(event.target.value)} />
       ${table(data?.functions.filter(matches), [
         ['Function', (one) => code(one.signature)],
         ['Description', (one) => prose(one.description)],
-      ], { error, empty: 'No function matches. Those of Rhai itself are not listed.' })}
+      ], { error, empty: 'No matching functions. Rhai’s built-in functions are not listed.' })}
     </details>`;
 }
 
@@ -169,39 +187,40 @@ const shown = ({ payload }) => payload.hex ?? payload;
 const steps = (calls) => calls.flatMap((call) => [
   ...Object.entries(call.variables ?? {}).map(([name, value]) => `${name} = ${value}`),
   ...(call.prints ?? []),
-  ...(call.changed ? [`becomes ${call.changed.topic} ${shown(call.changed)}`] : []),
+  ...(call.changed ? [`changed to ${call.changed.topic} ${shown(call.changed)}`] : []),
   ...call.outputs.map(({ to, message }) => `→ ${to} ${shown(message)}`),
   call.verdict,
-]).join('\n') || 'not called';
+]).join('\n') || 'not executed';
 
 function typedCalls(calls) {
-  if (!calls.length) return trouble('warning', 'No rule of this script was called: check the topic.');
+  if (!calls.length) return trouble('warning', 'No rule in this script matches the topic.');
   return calls.map((call) => html`<h2>${call.rule}</h2><pre>${steps([call])}</pre>`);
 }
 
-const differences = (trial) => [trial.rules.map(difference), !trial.is_complete && trouble('warning', 'stopped after 5 s')];
+const differences = (trial) =>
+  [trial.rules.map(difference), !trial.is_complete && trouble('warning', 'The dry run timed out after 5 s.')];
 
 /** @param {import('../live.js').Schemas['RuleDifference']} rule */
 function difference({ id, messages, differing, outcomes, cases }) {
-  if (!messages) return html`<h2>${id}</h2>${trouble('warning', 'No message has matched its filter yet.')}`;
+  if (!messages) return html`<h2>${id}</h2>${trouble('warning', 'No recent messages match this rule.')}`;
   const sentence = ({ name, before, after }) => {
-    if (before === after) return `as many ${name}`;
-    return html`<strong>${count(Math.abs(after - before))} ${after > before ? 'more' : 'fewer'} ${name}</strong>`;
+    if (before === after) return `${name}: unchanged`;
+    return html`<strong>${name}: ${count(Math.abs(after - before))} ${after > before ? 'more' : 'fewer'}</strong>`;
   };
   const example = (one) => html`
     <details>
       <summary>${code(`${one.message.topic} ${shown(one.message)}`)}</summary>
       <div class="columns">
-        <div><small>Active</small><pre>${steps(one.before)}</pre></div>
-        <div><small>This text</small><pre>${steps(one.after)}</pre></div>
+        <div><small>Current</small><pre>${steps(one.before)}</pre></div>
+        <div><small>Edited</small><pre>${steps(one.after)}</pre></div>
       </div>
     </details>`;
   return html`
-    <h2>${id}: a difference for ${count(differing)} of the last ${plural(messages, 'message')}</h2>
+    <h2>${id}: results differ for ${count(differing)} of the last ${plural(messages, 'message')}</h2>
     ${table(outcomes, [
-      ['Messages', sentence],
-      ['Active', (one) => count(one.before), 'right'],
-      ['This text', (one) => count(one.after), 'right'],
+      ['Outcome', sentence],
+      ['Current', (one) => count(one.before), 'right'],
+      ['Edited', (one) => count(one.after), 'right'],
     ])}
     ${cases.map(example)}`;
 }

@@ -8,15 +8,15 @@ export const SignIn = () => html`
   <main class="narrow card">
     <img src="icon.svg" alt="" />
     <h1>Sign in to Primer</h1>
-    ${place().query.link && problem('That link was used before, or is older than 15 minutes.')}
+    ${place().query.link && problem('This sign-in link has expired or has already been used.')}
     ${form(
       'Sign in',
       (login) => request('post', '/login', {}, login).then(connect),
-      field('User', 'username', { required: true, autocomplete: 'username' }),
+      field('Username', 'username', { required: true, autocomplete: 'username' }),
       field('Password', 'password', { required: true, autocomplete: 'current-password', type: 'password' }),
     )}
-    <h2>No user yet?</h2>
-    <p class="muted">On the broker's machine, this command prints a link that signs you in:</p>
+    <h2>No account?</h2>
+    <p class="muted">Run this command on the broker host to get a one-time sign-in link:</p>
     <pre>primer dashboard</pre>
-    <small>A restart of the broker signs everybody out.</small>
+    <small>Restarting the broker signs out all users.</small>
   </main>`;

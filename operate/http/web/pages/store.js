@@ -21,20 +21,20 @@ function byNode(nodes) {
   const rows = nodes.flatMap(({ name, store }) => (store ? [{ name, ...store }] : []));
   if (rows.length < 2) return;
   rows.sort((a, b) => b.written_today_bytes - a.written_today_bytes);
-  const writing = (name) => course((one) => one.nodes.find((node) => node.name === name)?.store?.write_rate ?? 0);
+  const writing = (name) => course((one) => one.nodes.find((node) => node.name === name)?.store?.write_rate);
   return html`
-    <h2>${rows[0].name} writes most</h2>
+    <h2>Writes by node</h2>
     ${table(rows, [
       ['Node', (one) => html`<a href=${here({ node: one.name })}>${one.name}</a>`],
       ['Trend', (one) => writing(one.name), 'wide'],
-      ['Writing', (one) => `${bytes(one.write_rate)}/s`, 'right'],
+      ['Write rate', (one) => `${bytes(one.write_rate)}/s`, 'right'],
       ['Today', (one) => bytes(one.written_today_bytes), 'right'],
-      ['Files', (one) => `${bytes(one.file_bytes)} of ${bytes(one.limit_bytes)}`, 'right wide'],
+      ['Disk usage', (one) => `${bytes(one.file_bytes)} of ${bytes(one.limit_bytes)}`, 'right wide'],
     ])}`;
 }
 
 /** Shows a share from 0 to 1 as a number and a bar. */
-const percent = (share) => html`${count(100 * share)} %${meter(share)}`;
+const percent = (share) => html`${count(100 * share)}%${meter(share)}`;
 
 /** Divides the written bytes among the stored flows: payloads by size, and the cost of commits by number. */
 function shares(frames) {
@@ -54,36 +54,39 @@ function shares(frames) {
 /** Name of each cause of writes, and what an operator can do about it. */
 const CAUSES = {
   messages: [
-    'Messages that a publisher waited for',
-    'One page for each sync. Spared by QoS 0, and by subscribers that are online and answer within 20 ms.',
+    'Messages synced before acknowledgment',
+    'Each sync writes at least one page. Not needed for QoS 0, or if online subscribers acknowledge within 20 ms.',
   ],
-  state: ['Sessions, subscriptions and QoS 2', 'Spared by clients that stay connected, and by QoS 1.'],
+  state: ['Session, subscription and QoS 2 state', 'To reduce these writes, keep clients connected and use QoS 1.'],
   unawaited: [
-    'QoS 0, acknowledgements, presence, and copies for other nodes',
-    'Copies are synced at once, and the rest every storage.sync_interval.',
+    'QoS 0 messages, acknowledgments, presence and replication',
+    'Replicated data is synced immediately. Other data is synced periodically (storage.sync_interval).',
   ],
-  checkpoints: ['Checkpoints', 'Messages that are still needed move from the journal to the files.'],
-  cleaning: ['Cleaning', 'Old messages move out of files that are nearly empty.'],
-  logs: ['Files of logs', 'Records are compressed into the files of their log.'],
+  checkpoints: ['Checkpoints', 'Pending messages are moved from the journal to segment files.'],
+  cleaning: ['Compaction', 'Remaining messages are moved out of nearly empty segment files.'],
+  logs: ['Logs', 'Records are compressed and written to each log’s own files.'],
 };
 
 const byBytes = (causes) =>
   causes.filter((one) => one.written_bytes > 0).sort((a, b) => b.written_bytes - a.written_bytes);
 
-const ONLY_TOGETHER = 'A node also writes copies for other nodes, so only the page for all nodes has this estimate.';
+const ONLY_TOGETHER = 'Select "All nodes" to see this estimate. A single node’s writes include replicated data.';
+
+/** A forecast beyond a year comes from a few messages in flight, not from a trend. */
+const FORECAST_MAX_MS = 365 * 864e5;
 
 const byFlow = (frames, rate) => html`
-  <small>Estimated from the ${span(frame().uptime_ms - frames[0].uptime_ms + 1e3)} that this tab has watched.</small>
+  <small>Estimated from the last ${span(frame().uptime_ms - frames[0].uptime_ms + 1e3)} of traffic.</small>
   ${table(shares(frames), [
     ['Flow', ({ flow }) => html`${code(flow.topic)}<small>from ${flow.publishers.join(', ')}</small>`],
-    ['Goes to', ({ flow }) => [...flow.queues, ...flow.subscribers].join(', ') || 'retained or delayed', 'wide'],
+    ['Destination', ({ flow }) => [...flow.queues, ...flow.subscribers].join(', ') || 'retained or delayed', 'wide'],
     ['Share', (one) => percent(one.rate / rate), 'right share'],
-    ['A day', (one) => bytes(one.rate * 86_400), 'right'],
-  ], { empty: 'No message has gone to the disk.' })}`;
+    ['Per day', (one) => bytes(one.rate * 86_400), 'right'],
+  ], { empty: 'No messages written to disk yet' })}`;
 
 function downloadBackup() {
   Object.assign(document.createElement('a'), { href: url('/backup'), download: '' }).click();
-  return 'Your browser shows the progress. `primer restore` takes the file.';
+  return 'Download started. To restore the backup, use `primer restore`.';
 }
 
 export function Store() {
@@ -92,39 +95,42 @@ export function Store() {
   const now = storeOf(frame());
   const store = useGet('/store', {}, Boolean(now)).data;
   if (!now) {
-    const text = 'Nothing wears the disk, and a restart loses all messages. To keep them:';
-    return html`<h1>Messages are in memory only</h1>${hint(text, 'primer serve --data DIR')}`;
+    const text = 'Messages are kept in memory and will be lost on restart. To store them on disk, run:';
+    return html`<h1>Persistence is disabled</h1>${hint(text, 'primer serve --data DIR')}`;
   }
   const rate = sum(frames.map((one) => one.store?.write_rate)) / frames.length;
-  const budget = now.daily_budget_bytes > 0 && `, of a budget of ${bytes(now.daily_budget_bytes)}`;
+  const budget = now.daily_budget_bytes > 0 && ` (budget ${bytes(now.daily_budget_bytes)})`;
   const title = `${bytes(now.written_today_bytes)} written today${budget || ''}`;
-  const backup = action('administrator', 'Download a backup', downloadBackup);
+  const isFilling = now.full_in_ms !== null && now.full_in_ms < FORECAST_MAX_MS;
+  const backup = action('administrator', 'Download backup', downloadBackup);
   return html`
-    ${heading(title, nodes.length > 1 && `by ${nodes.length} nodes together`, backup)}
+    ${heading(title, nodes.length > 1 && `Total for ${nodes.length} nodes`, backup)}
     ${alarmList(alarms.filter(({ name }) => name === 'store' || name === 'disk'), true)}
     ${budget && rate * 86_400 > now.daily_budget_bytes && html`
-      <p class="notice warning">▲ At this pace, the budget lasts ${span((1e3 * now.daily_budget_bytes) / rate)}.</p>`}
+      <p class="notice warning">
+        ▲ At the current rate, the daily write budget lasts only ${span((1e3 * now.daily_budget_bytes) / rate)}.
+      </p>`}
     ${figures([
-      ['Writing', `${bytes(rate)}/s`, `${bytes(rate * 86_400)} a day`],
-      ['Commits', `${about(now.commit_rate)}/s`, store && `99 % within ${about(store.commit_p99_us / 1e3)} ms`],
-      ['Messages on the disk', bytes(now.live_bytes), 'before compression'],
-      ['Files', bytes(now.file_bytes), `of ${bytes(now.limit_bytes)}`],
-      ...(now.full_in_ms === null ? [] : [['The disk lasts', span(now.full_in_ms), 'at the present rate']]),
-      ...(store?.flash_wear_percent ? [['Life of the eMMC', `${store.flash_wear_percent} %`, 'used, at most']] : []),
+      ['Write rate', `${bytes(rate)}/s`, `${bytes(rate * 86_400)} per day`],
+      ['Commits', `${about(now.commit_rate)}/s`, store && `p99 latency ${about(store.commit_p99_us / 1e3)} ms`],
+      ['Stored messages', bytes(now.live_bytes), 'before compression'],
+      ['Disk usage', bytes(now.file_bytes), `of ${bytes(now.limit_bytes)}`],
+      ...(isFilling ? [['Disk full in', span(now.full_in_ms), 'at the current rate']] : []),
+      ...(store?.flash_wear_percent ? [['eMMC wear', `≤ ${store.flash_wear_percent}%`, 'of rated lifetime']] : []),
     ])}
     ${store?.is_gathering && html`
       <p>
-        The store gathers messages to stay within its budget.
-        <small>Sensors wait up to 150 ms longer for an acknowledgement. Publishers that wait for it do not.</small>
+        Commits are being delayed to stay within the daily write budget.
+        <small>Acknowledgments take up to 150 ms longer, except for publishers that block on them.</small>
       </p>`}
     ${byNode(nodes)}
-    <h2>What causes the writes</h2>
+    <h2>Writes by cause</h2>
     ${table(byBytes(store?.causes ?? []), [
       ['Cause', ({ cause }) => html`${CAUSES[cause][0]}<small>${CAUSES[cause][1]}</small>`],
       ['Share', (one) => percent(one.written_bytes / (store?.written_bytes ?? 1)), 'right share'],
-      ['Since the start', (one) => bytes(one.written_bytes), 'right'],
-    ], { empty: 'Nothing was written.' })}
-    <h2>For whose messages</h2>
+      ['Since startup', (one) => bytes(one.written_bytes), 'right'],
+    ], { empty: 'No writes yet' })}
+    <h2>Writes by topic</h2>
     ${state.node ? html`<p class="empty">${ONLY_TOGETHER}</p>` : byFlow(frames, rate)}
     ${asCommand(['primer', 'top', 'store'], url('/store'))}`;
 }

@@ -3,7 +3,7 @@
 import { clock, preview } from '../format.js';
 import { may, state, update } from '../live.js';
 import { MqttClient } from '../mqtt.js';
-import { action, choice, code, field, form, heading, hint, html, problem, table } from '../ui.js';
+import { action, choice, code, field, form, heading, hint, html, problem, requiresRole, table } from '../ui.js';
 
 const MESSAGES_MAX = 100;
 const NAME = `dashboard-${Math.random().toString(36).slice(2, 6)}`;
@@ -33,7 +33,7 @@ async function connect(login) {
 
 async function subscribe({ filter, qos }) {
   const consumes = /^\$(queue|dead|share)\//.test(filter);
-  if (consumes && !confirm(`Consume from ${filter}? Other consumers will not get those messages.`)) return;
+  if (consumes && !confirm(`Consume from ${filter}? Other consumers will not receive these messages.`)) return;
   await client.subscribe(filter, Number(qos));
   filters.add(filter);
 }
@@ -49,20 +49,20 @@ addEventListener('state', () => {
 });
 
 export function TestClient() {
-  if (!may('operator')) return html`<h1>Test client</h1><p class="muted">Operators can use the test client.</p>`;
+  if (!may('operator')) return html`<h1>Test client</h1>${requiresRole('operator', 'The test client')}`;
   const qos = () => choice('QoS', 'qos', [1, 0, 2]);
   const login = html`
     <h2>Connection</h2>
-    ${form('Connect', connect, field('Client identifier', 'id', { defaultValue: NAME }), field('User', 'user'),
+    ${form('Connect', connect, field('Client ID', 'id', { defaultValue: NAME }), field('Username', 'user'),
       field('Password', 'password', { type: 'password' }))}`;
   const tools = html`
     <h2>Subscriptions</h2>
-    ${form('Subscribe', subscribe, field('Filter', 'filter', { required: true, placeholder: 'plant/#' }), qos())}
-    <div class="row">${[...filters].map((one) => action('operator', `Leave ${one}`, unsubscribe(one)))}</div>
-    <h2>New message</h2>
+    ${form('Subscribe', subscribe, field('Topic filter', 'filter', { required: true, placeholder: 'plant/#' }), qos())}
+    <div class="row">${[...filters].map((one) => action('operator', `Unsubscribe ${one}`, unsubscribe(one)))}</div>
+    <h2>Publish</h2>
     ${form('Publish', publish, field('Topic', 'topic', { required: true, pattern: '[^#+]+' }),
       field('Payload', 'payload'), qos(), choice('Retain', 'retain', ['no', 'yes']))}`;
-  const note = 'Connects like a device, with the password and the rights of a device.';
+  const note = 'Connects as a regular MQTT client, with its own credentials and permissions.';
   return html`
     ${heading('Test client', note, client && action('operator', 'Disconnect', () => client.close()))}
     ${problem(ending)}
@@ -75,7 +75,7 @@ export function TestClient() {
           ['Topic', (one) => code(one.topic)],
           ['Payload', (one) => code(one.text)],
           ['QoS', (one) => `${one.qos}${one.retain ? ', retained' : ''}`, 'right wide'],
-        ], { empty: hint('Messages appear here after you subscribe. In a terminal:', "primer sub -v -t '#'") })}
+        ], { empty: hint('Subscribe to a topic to see messages here, or run:', "primer sub -v -t '#'") })}
       </section>
     </div>`;
 }

@@ -59,7 +59,7 @@ function useLog(name, topic, age) {
     if (!name) return;
     let isWanted = true;
     readLog(name, topic, age)
-      .catch((error) => ({ ...nothing, error: error.message }))
+      .catch((error) => ({ ...nothing, error }))
       .then((read) => isWanted && setPast(read));
     return () => (isWanted = false);
   }, [name, age]);
@@ -82,12 +82,14 @@ export function Plot({ seen, paths, age = '15m' }) {
   const lines = Object.fromEntries(paths.map((path) => [path, points.map((one) => number(one, path))]));
   const source = log && html`
     ${switches('age', { '': '15 min', '1h': '1 h', '1d': '24 h' })}
-    <small>${past.isCut && 'Only the first '}${count(past.messages.length)} from the log ${link('logs', log)}</small>`;
+    <small>
+      ${past.isCut && 'First '}${count(past.messages.length)} records from log ${link('logs', log)}
+    </small>`;
   return html`
     <${Chart} key=${paths.join()} times=${points.map(({ time }) => time)} lines=${lines} isMeasurement />
     ${problem(past.error)}
     <div class="row">
-      ${source || html`<small>With a ${link('logs', '', 'log')} of this topic, the chart goes back in time.</small>`}
+      ${source || html`<small>Record this topic in a ${link('logs', '', 'log')} to chart its history.</small>`}
     </div>`;
 }
 
@@ -106,7 +108,7 @@ export function Topic({ seen, query, pin }) {
   const shown = ([path, value]) => (Number.isFinite(value)
     ? html`<button aria-pressed=${paths.includes(path)} onClick=${() => toggle(path)}>${value}</button>`
     : code(JSON.stringify(value)));
-  const payload = html`<pre>${last.text ?? 'Operators see payloads.'}</pre>`;
+  const payload = html`<pre>${last.text ?? 'Viewing payloads requires the operator role.'}</pre>`;
   return html`
     <section class="topic card" ref=${element}>
       <h2>${last.topic}</h2>
@@ -116,7 +118,7 @@ export function Topic({ seen, query, pin }) {
       </small>
       ${paths.length > 0 && last.text != null && html`
         <${Plot} seen=${seen} paths=${paths} age=${query.age} />
-        <div class="row"><button onClick=${() => pin(last.topic, paths)}>Pin the chart</button></div>`}
+        <div class="row"><button onClick=${() => pin(last.topic, paths)}>Pin chart</button></div>`}
       ${table(fields, [['Field', ([path]) => code(path)], ['Value', shown, 'right']], { empty: payload })}
       ${fields.length > 0 && html`<details><summary>Payload</summary>${payload}</details>`}
     </section>`;

@@ -127,10 +127,10 @@ function Tree({ query }) {
       <div class="row"><h2>${topic}</h2><button onClick=${() => pin(topic, null)}>Unpin</button></div>
       <${Plot} seen=${seen.get(topic) ?? { last: { topic }, messages: [] }} paths=${paths} age=${query.age} />
     </section>`;
-  const empty = hint('Each topic appears with its next message. Try:', 'primer pub -t demo/temperature -m 21.5');
+  const empty = hint('No active topics. Publish a test message:', 'primer pub -t demo/temperature -m 21.5');
   return html`
-    <h1>${plural(topics.length, 'topic')} in use</h1>
-    <div class="row tools">${filter('Topic contains')}${views()}</div>
+    <h1>${plural(topics.length, 'active topic')}</h1>
+    <div class="row tools">${filter('Filter by topic')}${views()}</div>
     ${problem(error)}
     <div class="tree pins">${[...pins].filter(([topic]) => topic.toLowerCase().includes(part)).map(pinned)}</div>
     <div class="tree">
@@ -142,15 +142,15 @@ function Tree({ query }) {
           ['Rate', (row) => pace(row.topics), 'right'],
         ], { empty, key: (row) => `${row.depth} ${row.path}` })}
         <small>
-          ${rows.length > ROWS_MAX && `These are the first ${ROWS_MAX} rows. Close a branch, or use the filter. `}
-          ${data?.is_estimate && 'There are more topics than the page can show. Use the filter.'}
+          ${rows.length > ROWS_MAX && `Showing the first ${ROWS_MAX} rows. Collapse a branch or use the filter. `}
+          ${data?.is_estimate && 'Some topics are not shown. Use the filter to narrow the list.'}
         </small>
       </section>
       ${seen.has(query.topic)
         ? html`<${Topic} key=${query.topic} seen=${seen.get(query.topic)} query=${query} pin=${pin} />`
         : rows[0] && html`
           <div class="topic empty wide">
-            ${icon('activity')}<p>Click a topic to see its payload, and a chart of any number in it.</p>
+            ${icon('activity')}<p>Select a topic to view its payload and chart its numeric fields.</p>
           </div>`}
     </div>
     ${asCommand(['primer', 'sub', '-v', '-t', query.topic ?? '#'], url('/live/topics'))}`;

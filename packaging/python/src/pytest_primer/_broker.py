@@ -1,4 +1,4 @@
-"""The object that tests use. It hands each change to the proxy's thread, and reads the journal."""
+"""The public `Broker` class. It forwards changes to the proxy thread and reads events from the journal."""
 
 import asyncio
 import signal
@@ -20,12 +20,12 @@ E = TypeVar("E", Packet, Close)
 
 
 class Broker:
-    """A running Primer with an empty data directory, behind a proxy that records packets and injects faults.
+    """A Primer broker with an empty data directory, behind a proxy that records packets and injects faults.
 
-    `config` is the text of a primer.toml, and `timeout` is the default for waits, in seconds. Use the broker as a
+    `config` is the contents of primer.toml, and `timeout` is the default wait timeout in seconds. Use the broker as a
     context manager, or call `close()`.
 
-    Methods select packets by `kind`, by `client` identifier, by `sender`, and by the exact `topic` of a PUBLISH.
+    Methods filter packets by `kind`, `client` ID, `sender`, and the exact `topic` of a PUBLISH.
     """
 
     def __init__(self, config: str = "", *, timeout: float = WAIT_S_DEFAULT) -> None:
@@ -57,17 +57,17 @@ class Broker:
 
     @property
     def host(self) -> str:
-        """Address for clients."""
+        """The address that clients should connect to."""
         return HOST
 
     @property
     def port(self) -> int:
-        """TCP port for clients. It stays the same across restarts."""
+        """The TCP port that clients should connect to. It stays the same across restarts."""
         return self._proxy.port
 
     @property
     def url(self) -> str:
-        """`mqtt://HOST:PORT`."""
+        """The broker URL, in the form `mqtt://HOST:PORT`."""
         return f"mqtt://{self.host}:{self.port}"
 
     @property
@@ -84,12 +84,12 @@ class Broker:
         sender: Side | None = None,
         topic: str | None = None,
     ) -> list[Packet]:
-        """Returns the matching packets so far, oldest first, including those that a fault has affected."""
+        """Returns the matching packets recorded so far, oldest first, including those affected by a fault."""
         selector = Selector(kind, client, sender, topic)
         return [event for event in self._journal.follow() if isinstance(event, Packet) and selector.matches(event)]
 
     def violations(self, client: str | None = None) -> list[Violation]:
-        """Returns the violations so far. Call `wait_for_close()` first to cover all packets of a connection."""
+        """Returns the protocol violations so far. Call `wait_for_close()` first to check a whole connection."""
         closes = (event for event in self._journal.follow() if isinstance(event, Close))
         return [close.violation for close in closes if close.violation and client in (None, close.client)]
 
@@ -104,7 +104,7 @@ class Broker:
         count: int = 1,
         timeout: float | None = None,
     ) -> Packet:
-        """Returns the `count`-th matching packet, which may have arrived before the call. Raises WaitTimeout."""
+        """Waits for the `count`-th matching packet, counting those already recorded. Raises WaitTimeout on timeout."""
         __tracebackhide__ = True
         selector = Selector(kind, client, sender, topic)
 
@@ -115,21 +115,21 @@ class Broker:
         return self._wait(Packet, matches, what, client, count, timeout)
 
     def wait_for_close(self, client: str | None = None, *, count: int = 1, timeout: float | None = None) -> Close:
-        """Returns the `count`-th end of a connection, which may have happened before the call. Raises WaitTimeout."""
+        """Waits for the `count`-th connection close, counting those already recorded. Raises WaitTimeout on timeout."""
         __tracebackhide__ = True
         what = "close" if client is None else f"close client={client!r}"
         return self._wait(Close, lambda close: client in (None, close.client), what, client, count, timeout)
 
     def clear(self) -> None:
-        """Forgets the recorded packets, closes and violations. Connections, sessions and faults stay."""
+        """Clears the recorded packets, closes and violations. Connections, sessions and faults are not affected."""
         self._journal.clear()
 
     def report(self) -> str:
-        """Returns the last packets of each client as text."""
+        """Returns a human-readable summary of each client's most recent packets."""
         return self._journal.report()
 
     def log(self) -> list[str]:
-        """Returns the last lines of the broker's log."""
+        """Returns the most recent lines of the broker's log."""
         return list(self._proxy.log.copy())
 
     def cut(self, client: str | None = None) -> None:
@@ -148,7 +148,7 @@ class Broker:
         topic: str | None = None,
         times: int | None = None,
     ) -> Fault:
-        """Discards all matching packets, or the next `times` of them. Other packets pass."""
+        """Discards all matching packets, or the next `times` of them. Other packets are forwarded as usual."""
         return self._inject(Rule("dropped", Selector(kind, client, sender, topic), times))
 
     def withhold(
@@ -194,7 +194,7 @@ class Broker:
         self.start()
 
     def close(self) -> None:
-        """Kills the broker and deletes its data. The record stays readable."""
+        """Kills the broker and deletes its data. Recorded events remain available."""
         self._cleanup.close()
 
     def _call(self, work: Coroutine[Any, Any, None]) -> None:
@@ -225,7 +225,7 @@ class Broker:
     ) -> E:
         __tracebackhide__ = True
         if count < 1:
-            raise ValueError("count must be at least 1")
+            raise ValueError(f"count must be at least 1, got {count}")
         seconds = self.timeout if timeout is None else timeout
         seen = 0
         for event in self._journal.follow(seconds):
@@ -233,8 +233,11 @@ class Broker:
                 seen += 1
                 if seen == count:
                     return event
-        lines = [f"waited {seconds:g} s for {what}: expected {count}, saw {seen}", self._journal.report(client)]
+        lines = [
+            f"timed out after {seconds:g} s waiting for {what}: expected {count}, got {seen}",
+            self._journal.report(client),
+        ]
         with suppress(RuntimeError):
             asyncio.get_running_loop()
-            lines.append("This wait blocked your event loop. Use `await asyncio.to_thread(broker.wait_for, ...)`.")
+            lines.append("hint: this call blocked your event loop; use `await asyncio.to_thread(broker.wait_for, ...)`")
         raise WaitTimeout("\n".join(lines))

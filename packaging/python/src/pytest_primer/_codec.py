@@ -1,4 +1,4 @@
-"""Reads the fields of packets for display and matching. Validates nothing: only the broker judges packets."""
+"""Decodes packet fields for display and matching. Validation is left to the broker."""
 
 import time
 from collections.abc import Iterator

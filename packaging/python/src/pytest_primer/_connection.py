@@ -1,4 +1,4 @@
-"""A client's connection through the proxy: two pipes, and the order of the steps at its end."""
+"""A client's connection through the proxy: one pipe per direction, and the shutdown sequence."""
 
 import asyncio
 import socket
@@ -81,7 +81,7 @@ class Connection:
         self._journal.add(packet)
 
     async def _record_close(self, process: Process) -> None:
-        reason = "the broker received nothing"
+        reason = "no data reached the broker"
         if self._up.has_forwarded:
             reason = await process.close_reason(self._source_ip, self._is_accepted)
         close = Close(

@@ -17,28 +17,28 @@ Action = Literal["dropped", "withheld", "delayed"]
 
 
 class BrokerError(RuntimeError):
-    """The broker or the fixture has failed, or cannot do what the test asks for."""
+    """Raised when the broker or fixture fails, or cannot perform the requested operation."""
 
 
 class WaitTimeout(AssertionError):
-    """The awaited event has not happened in time."""
+    """Raised when an expected event does not occur before the timeout."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True, repr=False)
 class Packet:
-    """A packet that has reached the proxy. Fields that the packet lacks, or that cannot be decoded, are None."""
+    """A packet recorded by the proxy. Fields that are absent or cannot be decoded are None."""
 
     kind: Kind
     sender: Side
     client: str
-    """Client identifier; empty while it is unknown."""
+    """The client ID, or an empty string if it is not known yet."""
     connection: int
-    """Number of the TCP connection, counted from 1 over all clients."""
+    """Sequence number of the TCP connection across all clients, starting at 1."""
     time: float
-    """Arrival at the proxy, by `time.monotonic()`."""
+    """When the packet reached the proxy, according to `time.monotonic()`."""
     raw: bytes
     truncated: bool = False
-    """True if `raw` and `payload` lack their end: the packet is larger than 1 MiB, or was never completed."""
+    """True if `raw` and `payload` are cut short because the packet exceeds 1 MiB or was never completed."""
     fault: Action | None = None
     protocol_level: int | None = None
     clean_start: bool | None = None
@@ -77,7 +77,7 @@ class Packet:
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """The broker's verdict that a client has broken a rule of MQTT."""
+    """An MQTT protocol violation by a client, as reported by the broker."""
 
     client: str
     clause: str
@@ -87,17 +87,17 @@ class Violation:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Close:
-    """The end of a connection, as the broker has seen it."""
+    """A closed connection, as seen by the broker."""
 
     client: str
     connection: int
     time: float
     reason: str
-    """Reason for people to read. The wording may change."""
+    """A human-readable reason. The wording may change."""
 
     @property
     def violation(self) -> Violation | None:
-        """The violation for which the broker has closed the connection."""
+        """The protocol violation that caused the broker to close the connection, if any."""
         found = re.search(r" \[(MQTT[-35][^\]]+)\]", self.reason)
         return Violation(self.client, found[1], self.reason[: found.start()]) if found else None
 
@@ -117,9 +117,9 @@ class Selector:
     def __post_init__(self) -> None:
         # A misspelt word would match nothing, and a test for the absence of a packet would pass.
         if self.kind not in (None, *KINDS):
-            raise ValueError(f"{self.kind!r} is not a kind of packet; choose from {', '.join(KINDS)}")
+            raise ValueError(f"kind must be one of {', '.join(KINDS)}, got {self.kind!r}")
         if self.sender not in (None, *get_args(Side)):
-            raise ValueError(f"sender must be 'client' or 'broker', not {self.sender!r}")
+            raise ValueError(f"sender must be 'client' or 'broker', got {self.sender!r}")
 
     def matches(self, packet: Packet) -> bool:
         return all(value in (None, getattr(packet, name)) for name, value in vars(self).items())

@@ -20,13 +20,13 @@ class Rule:
 
     def __post_init__(self) -> None:
         if self.times is not None and self.times < 1:
-            raise ValueError("times must be at least 1")
+            raise ValueError(f"times must be at least 1, got {self.times}")
         if not self.seconds >= 0:
-            raise ValueError("seconds must be at least 0")
+            raise ValueError(f"seconds must be at least 0, got {self.seconds}")
 
 
 class Fault:
-    """A fault that is in effect. As a context manager, it is released at the end of the block."""
+    """An active fault. When used as a context manager, it is released when the block exits."""
 
     def __init__(self, rule: Rule, release: Callable[[Rule], None]) -> None:
         self._rule = rule
@@ -38,7 +38,7 @@ class Fault:
         return self._rule.hits
 
     def release(self) -> None:
-        """Ends the fault, and forwards the packets that it holds. A second call does nothing."""
+        """Removes the fault and forwards any held packets. Calling this again has no effect."""
         self._release(self._rule)
 
     def __enter__(self) -> Self:

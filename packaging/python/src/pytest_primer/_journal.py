@@ -54,9 +54,9 @@ class Journal:
                 if seen == self._added and self._failure is None:
                     self._changed.wait(left)
                 if self._failure is not None:
-                    raise BrokerError(f"the record is incomplete: {self._failure}") from self._failure
+                    raise BrokerError(f"packet recording is incomplete: {self._failure}") from self._failure
                 if self._has_overflowed:
-                    raise BrokerError("the record has overflowed; call clear() between the phases of a large test")
+                    raise BrokerError("packet recording overflowed\nhint: call clear() between phases of a large test")
                 fresh = list(islice(reversed(self._events), self._added - seen))
                 seen = self._added
             yield from reversed(fresh)
@@ -72,12 +72,12 @@ class Journal:
         names = [client] if client in by_client else list(by_client)
         lines = []
         if len(names) > REPORT_CLIENTS_MAX:
-            lines.append(f"({len(names) - REPORT_CLIENTS_MAX} earlier clients)")
+            lines.append(f"({len(names) - REPORT_CLIENTS_MAX} earlier clients omitted)")
         for name in names[-REPORT_CLIENTS_MAX:]:
             events = by_client[name]
             lines.append(f"client {name!r}:")
             if len(events) > REPORT_LINES_MAX:
-                lines.append(f"  ({len(events) - REPORT_LINES_MAX} earlier events)")
+                lines.append(f"  ({len(events) - REPORT_LINES_MAX} earlier events omitted)")
             for event in events[-REPORT_LINES_MAX:]:
                 lines.append(f"{event.time - self._begun:8.3f}s #{event.connection} {event}")
         return "\n".join(lines) or "No packets were recorded."

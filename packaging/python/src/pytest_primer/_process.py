@@ -18,8 +18,8 @@ from ._events import BrokerError
 from ._limits import LOG_LINES_MAX, PROCESS_S_MAX, READ_BYTES_MAX, REASON_S_MAX
 
 HOST = "127.0.0.1"
-LISTENING = re.compile(r"MQTT .* on 127\.0\.0\.1:(\d+) \(tcp:default\)")
-DASHBOARD = re.compile(r"Dashboard: http://[^:/]+:(\d+)")
+LISTENING = re.compile(r"127\.0\.0\.1:(\d+)")
+DASHBOARD = re.compile(r"http://[^:/]+:(\d+)")
 DENIED = re.compile(r"Client connection from ([\d.]+):\d+ denied: (.*)")
 # The wanted incident is nearly always among the newest. The second size is the largest that the broker allows.
 PAGE_SIZES = (20, 1_000)
@@ -31,7 +31,7 @@ def installed_program() -> Path:
     for file in importlib.metadata.files("pytest-primer") or []:
         if file.name == "primer":
             return Path(file.locate()).resolve()
-    raise BrokerError("the program `primer` is missing; install the wheel again")
+    raise BrokerError("`primer` binary not found\nhint: reinstall pytest-primer")
 
 
 class Process:
@@ -79,7 +79,7 @@ class Process:
                         return
                     await asyncio.sleep(POLL_S)
         await self.stop(signal.SIGKILL)
-        raise BrokerError("\n".join(["the broker did not start:", *self._log]))
+        raise BrokerError("\n".join(["the broker failed to start:", *self._log]))
 
     async def stop(self, how: signal.Signals) -> None:
         self.is_stopping = True
@@ -130,7 +130,7 @@ class Process:
                 head = await reader.readuntil(b"\r\n\r\n")
                 length = re.search(rb"(?i)content-length: (\d+)", head)
                 if head.split()[1] != b"200" or not length:
-                    raise BrokerError(f"GET {path}: {head.splitlines()[0].decode()}")
+                    raise BrokerError(f"GET {path} failed: {head.splitlines()[0].decode()}")
                 return await reader.readexactly(int(length[1]))
             finally:
                 writer.close()
@@ -152,11 +152,12 @@ class Process:
         except (ValueError, TypeError, KeyError):  # errors in the configuration and panics are plain text
             self._log.append(line)
             return
-        if found := DASHBOARD.match(message):
+        if message == "dashboard started" and (found := DASHBOARD.match(fields["url"])):
             self._http_port = int(found[1])
             return  # the line contains a sign-in link
-        if found := LISTENING.match(message):
-            self.port = int(found[1])
+        if message == "listening for MQTT connections":
+            if fields["listener"] == "tcp:default" and (found := LISTENING.match(fields["address"])):
+                self.port = int(found[1])
         elif found := DENIED.match(message):
             self._denials.append((found[1], found[2]))
         fields.pop("timestamp", None)

@@ -86,7 +86,7 @@ class Proxy:
         for connection in self._connections:
             connection.abandon()
         if not process.is_stopping:
-            self._journal.fail(BrokerError(f"the broker exited unexpectedly, with status {process.exited.result()}"))
+            self._journal.fail(BrokerError(f"the broker exited unexpectedly with status {process.exited.result()}"))
 
     def _stop_listening(self) -> None:
         if self._listener:

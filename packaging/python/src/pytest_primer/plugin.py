@@ -9,12 +9,12 @@ from ._limits import REPORT_LINES_MAX, WAIT_S_DEFAULT
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addini("mqtt_timeout", "Default time-out of mqtt_broker's waits, in seconds", default=str(WAIT_S_DEFAULT))
+    parser.addini("mqtt_timeout", "Default timeout in seconds for mqtt_broker waits", default=str(WAIT_S_DEFAULT))
 
 
 @pytest.fixture
 def mqtt_broker_config() -> str:
-    """Text of the primer.toml for `mqtt_broker`. Override or parametrize this fixture."""
+    """Contents of primer.toml for `mqtt_broker`. Override or parametrize this fixture."""
     return ""
 
 
@@ -41,10 +41,10 @@ def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, obje
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Adds the packets and the log of the test's brokers to the report of a failure."""
+    """Adds the packets and the log of each broker to the report of a failed test."""
     report = yield
     for broker, name in item.config.stash.get(BROKERS, {}).items():
         if report.failed and name in getattr(item, "fixturenames", ()):
-            report.sections.append((f"MQTT packets of {name}", broker.report()))
-            report.sections.append((f"Log of {name}", "\n".join(broker.log()[-REPORT_LINES_MAX:])))
+            report.sections.append((f"Captured MQTT packets ({name})", broker.report()))
+            report.sections.append((f"Captured broker log ({name})", "\n".join(broker.log()[-REPORT_LINES_MAX:])))
     return report

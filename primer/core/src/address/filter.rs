@@ -126,13 +126,15 @@ impl<'a> FilterAddress<'a> {
         let is_of_rule = group.is_some_and(|group| group.starts_with(name::GROUP_OF_RULE));
         let parsed = match Address::of(address) {
             Address::Log(_) | Address::Queue(_) if is_of_rule => {
-                Err("groups named rule.ID belong to rules: choose another name")
+                Err("group names that start with \"rule.\" are reserved for rules")
             }
             Address::Log(_) => log(form, group),
             Address::Queue(_) => queue(form, group),
-            _ if filter.starts_with(super::DELAYED) => Err("delayed messages arrive without $delayed/SECONDS/"),
-            _ if filter.starts_with(ACK) => Err("$ack/+/ stands before $queue/NAME, $dead/NAME or $log/NAME"),
-            _ if filter.starts_with(BROWSE) && group.is_some() => Err("$browse/ has no groups: leave out $share/"),
+            _ if filter.starts_with(super::DELAYED) => {
+                Err("cannot subscribe to $delayed/ topics (hint: subscribe to the topic without $delayed/SECONDS/)")
+            }
+            _ if filter.starts_with(ACK) => Err("$ack/+/ must be followed by $queue/NAME, $dead/NAME or $log/NAME"),
+            _ if filter.starts_with(BROWSE) && group.is_some() => Err("$browse/ cannot be combined with $share/"),
             _ if filter.starts_with(BROWSE) => browse(form),
             _ => return None,
         };
@@ -193,11 +195,14 @@ fn queue<'a>(form: DeliveryForm<'a>, group: Option<&'a str>) -> Result<FilterAdd
     let form = form.cut_wildcard();
     let name = form.address.strip_prefix(QUEUE).unwrap_or(form.address);
     name::check(name).map_err(|_| {
-        "a queue is $queue/NAME or $queue/NAME/#, and its name has no wildcard. To share the topics of a filter, \
-         subscribe to $share/GROUP/FILTER, or set mqtt.emqx_queues"
+        "queue subscriptions must have the form $queue/NAME or $queue/NAME/#, with no wildcards in NAME (hint: for a \
+         shared subscription, use $share/GROUP/FILTER or enable `mqtt.emqx_queues`)"
     })?;
     if name::is_for_operators(name) && !name.starts_with(DEAD) {
-        return Err("bridge/NAME and rules/ID are the broker's own queues: see `primer queue browse` and `move`");
+        return Err(
+            "queues bridge/NAME and rules/ID are reserved for the broker (hint: use `primer queue browse QUEUE` or \
+             `primer queue move QUEUE TO`)",
+        );
     }
     Ok(FilterAddress::Queue { name, group: group.unwrap_or(DEFAULT_GROUP), may_be_shared: shorthand.is_some(), form })
 }
@@ -211,12 +216,15 @@ fn log<'a>(form: DeliveryForm<'a>, group: Option<&'a str>) -> Result<FilterAddre
     let start = rest.strip_prefix(FROM).map(|rest| rest.split_once('/').map_or(rest, |(start, _)| start));
     let form = form.cut_at(name_end + start.map_or(0, |start| FROM.len() + start.len()));
     let name = named.split_once('/').map_or("", |(_, name)| name);
-    name::check(name).map_err(|_| "a log is $log/NAME, $log/NAME/from/START or $log/NAME/from/START/FILTER")?;
-    group.map_or(Ok(()), name::check_group).map_err(|_| "the name of a group has at most 255 bytes")?;
-    form.suffix.map_or(Ok(()), topic::check_filter).map_err(|_| "the filter behind START is empty")?;
-    let from = start.map(str::parse).transpose().map_err(|_| StartError::ADVICE)?;
+    name::check(name).map_err(
+        |_| "log subscriptions must have the form $log/NAME, $log/NAME/from/START or $log/NAME/from/START/FILTER",
+    )?;
+    group.map_or(Ok(()), name::check_group).map_err(|_| "group name must be at most 255 bytes long")?;
+    form.suffix.map_or(Ok(()), topic::check_filter).map_err(|_| "topic filter after /from/START/ must not be empty")?;
+    let from = start.map(str::parse).transpose().map_err(|_| StartError::MESSAGE)?;
     if form.is_explicit && group.is_none() {
-        return Err("only a group of a log takes answers: subscribe to $share/GROUP/$ack/+/$log/NAME");
+        return Err("explicit acknowledgments on a log require a consumer group (hint: subscribe to \
+             $share/GROUP/$ack/+/$log/NAME)");
     }
     Ok(FilterAddress::Log { name, group, from, form })
 }
@@ -228,7 +236,7 @@ fn browse(form: DeliveryForm<'_>) -> Result<FilterAddress<'_>, &'static str> {
     let start = from.parse().map(BrowseStart::Position).ok().or_else(|| unix_ms(from).map(BrowseStart::Time));
     match (name::check(name), start) {
         (Ok(()), Some(from)) => Ok(FilterAddress::Browse { name, from, form }),
-        _ => Err("a look into a queue is $browse/NAME, $browse/NAME/from/POSITION or $browse/NAME/from/TIME"),
+        _ => Err("browse filter must be $browse/NAME, $browse/NAME/from/POSITION or $browse/NAME/from/TIME"),
     }
 }
 

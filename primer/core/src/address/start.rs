@@ -4,31 +4,31 @@ use std::{str::FromStr, time::Duration};
 
 use crate::quantity::duration_ms;
 
-/// First record of a reader.
+/// Where a reader or consumer group starts in a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// The oldest record that the log has: `earliest`.
+    /// The oldest record in the log. Written as `earliest`.
     Earliest,
-    /// The next record that is appended: `latest`.
+    /// The next record to be appended. Written as `latest`.
     Latest,
-    /// The last record of each topic, and then the next record that is appended: `last`. Only for readers.
+    /// The last record of each topic, followed by new records. Written as `last`. Not valid for consumer groups.
     Last,
-    /// The record with this offset: `17`.
+    /// The record at this offset. Written as a number, such as `17`.
     Offset(u64),
-    /// The first record from this time on, in milliseconds since 1970: `2026-12-01` or `2026-12-01T18:30:00Z`.
+    /// The first record at or after this Unix time in milliseconds. Written as `2026-12-01` or `2026-12-01T18:30:00Z`.
     Time(u64),
-    /// The first record of at most this age: `500ms`, `30s`, `15m`, `1h30m`, `7d`.
+    /// The first record that is no older than this. Written as `500ms`, `30s`, `15m`, `1h30m` or `7d`.
     Ago(Duration),
 }
 
 /// Error for a text that is no [`Start`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{}", Self::ADVICE)]
+#[error("{}", Self::MESSAGE)]
 pub struct StartError;
 
 impl StartError {
-    pub(super) const ADVICE: &str =
-        "give earliest, latest, last, an offset, a time such as 2026-12-01T18:30:00Z, or an age such as 15m, 1h or 7d";
+    pub(super) const MESSAGE: &str = "position must be earliest, latest, last, an offset, a timestamp such as \
+        2026-12-01T18:30:00Z, or an age such as 15m, 1h or 7d";
 }
 
 impl FromStr for Start {

@@ -98,32 +98,32 @@ pub enum DeadLetterReason {
     Overflow,
 }
 
-/// Number of messages by outcome, since the queue was created.
+/// Cumulative message counters for a queue, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Accepted by a push.
+    /// Messages accepted into the queue.
     pub pushed: u64,
-    /// Recognised by their identifier and not accepted again.
+    /// Messages discarded as duplicates because their ID had already been seen.
     pub duplicates: u64,
-    /// Refused at the high watermark.
+    /// Messages refused because the queue was at its high watermark.
     pub refused: u64,
-    /// Delivered to a consumer, counted at each delivery.
+    /// Deliveries to consumers, including redeliveries.
     pub delivered: u64,
-    /// Delivered again to a consumer of the same group.
+    /// Redeliveries within a consumer group.
     pub redelivered: u64,
-    /// Acknowledged by the last group in need of the message.
+    /// Messages acknowledged by the last group that needed them.
     pub acked: u64,
-    /// Expired.
+    /// Messages whose time to live expired.
     pub expired: u64,
-    /// Trimmed at the high watermark.
+    /// Messages trimmed because the queue was at its high watermark.
     pub trimmed: u64,
-    /// Dropped to make room on the disk.
+    /// Messages evicted to free disk space.
     pub evicted: u64,
-    /// Moved to the dead letters: counted once per group, or once in all if trimmed.
+    /// Messages moved to the dead-letter queue. Counted once per group, or only once if the message was trimmed.
     pub dead: u64,
-    /// Removed by hand or with their group.
+    /// Messages removed manually or along with their group.
     pub removed: u64,
-    /// Damaged on the disk.
+    /// Messages lost to disk corruption.
     pub lost: u64,
 }
 

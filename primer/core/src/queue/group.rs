@@ -12,50 +12,50 @@ use super::{
     keys::Keys, retries::Retries,
 };
 
-/// Delivery guarantee of a group.
+/// The delivery guarantee of a consumer group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Delivers a message until a consumer has acknowledged it.
+    /// Each message is redelivered until a consumer acknowledges it.
     #[default]
     AtLeastOnce,
-    /// Delivers a message once. The message is finished when it is dispatched, whatever happens afterwards.
+    /// Each message is settled as soon as it is dispatched and is never redelivered.
     AtMostOnce,
 }
 
-/// Delivery order of a group.
+/// The order in which a consumer group receives messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Order {
-    /// Queue order, to any consumer with free credit.
+    /// Messages are dispatched in queue order to any consumer that has spare capacity.
     #[default]
     Any,
-    /// Messages with the same key in sequence, to the owner of the key.
+    /// Messages with the same key are delivered in order to the consumer that owns the key.
     ByKey,
 }
 
-/// Options of a new group.
+/// Options for creating a consumer group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GroupOptions {
-    /// Delivery guarantee.
+    /// Whether messages are delivered at least once or at most once.
     pub mode: Mode,
-    /// Order of the messages.
+    /// Whether messages with the same key are delivered in order.
     pub order: Order,
 }
 
-/// Statistics of a group.
+/// Statistics for a consumer group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GroupStats {
-    /// Messages that the group has not finished.
+    /// Number of messages that the group has not settled yet.
     pub pending: usize,
-    /// Messages leased to consumers of the group.
+    /// Number of messages currently leased to the group's consumers.
     pub leased: usize,
-    /// Messages that wait for a scheduled time or a retry delay.
+    /// Number of messages waiting for their scheduled time or a retry delay.
     pub waiting: usize,
-    /// Consumers of the group.
+    /// Number of consumers in the group.
     pub consumers: usize,
 }
 
 impl GroupStats {
-    /// Returns the number of messages that wait only for a consumer.
+    /// Returns the number of messages that are ready to be delivered.
     #[must_use]
     pub const fn ready(&self) -> usize {
         self.pending.saturating_sub(self.leased + self.waiting)

@@ -32,33 +32,33 @@ pub const OF_RULES: &str = "rules/";
 /// Prefix of the groups in which rules consume from other queues and from logs. No client can join such a group.
 pub const GROUP_OF_RULE: &str = "rule.";
 
-/// Name of the group for consumers that name none.
+/// The name of the group that consumers join if they do not specify one.
 pub const DEFAULT_GROUP: &str = "default";
 
-/// Reason why a name is invalid.
+/// The reason a name is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
     /// The name is empty.
-    #[error("a name must not be empty")]
+    #[error("name must not be empty")]
     Empty,
-    /// The name has too many bytes.
-    #[error("a name has at most {NAME_BYTES_MAX} bytes, and this one {0}")]
+    /// The name is too long. Contains its length in bytes.
+    #[error("name must be at most {NAME_BYTES_MAX} bytes long, got {0}")]
     TooLong(usize),
-    /// The name has a character that is not allowed.
-    #[error("{0:?} cannot stand in a name: + and # are wildcards, and control characters would not be seen")]
+    /// The name contains a character that is not allowed.
+    #[error("name must not contain wildcards or control characters, got {0:?}")]
     Character(char),
-    /// A level of the name is empty.
-    #[error("a level of the name is empty: / stands between levels, not first, last or twice")]
+    /// The name has an empty level, caused by a leading, trailing or repeated `/`.
+    #[error("name must not start or end with '/' or contain \"//\"")]
     EmptyLevel,
-    /// The name is reserved for the node.
-    #[error("names that begin with $ are the node's own")]
+    /// The name starts with `$`, which is reserved for system use.
+    #[error("names that start with '$' are reserved")]
     Reserved,
-    /// The name is that of the dead letters of a dead-letter queue.
-    #[error("dead letters have no dead letters of their own")]
+    /// The name refers to the dead-letter queue of a dead-letter queue.
+    #[error("a dead-letter queue cannot have its own dead-letter queue")]
     DeadOfDead,
-    /// A wildcard is not a level of its own, or `#` is not the last level.
-    #[error("in a pattern + and # are levels of their own, and # is the last")]
+    /// A wildcard does not occupy an entire level, or `#` is not the last level.
+    #[error("wildcards must occupy an entire level, and '#' must be last")]
     Wildcard,
 }
 

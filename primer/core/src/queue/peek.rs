@@ -2,19 +2,19 @@
 
 use super::{Left, Position};
 
-/// Delivery state of a message.
+/// The delivery state of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeliveryState {
-    /// The message can be delivered.
+    /// The message is ready to be delivered.
     Ready,
-    /// A consumer of some group has the message.
+    /// The message is leased to a consumer in at least one group.
     Leased,
-    /// The message is not delivered before this time, in the node's milliseconds.
+    /// The message is delayed until this time, in milliseconds on the node's clock.
     Waiting(u64),
 }
 
 impl DeliveryState {
-    /// Returns the name of the state, as commands and browsed messages show it.
+    /// Returns the name of the state, as shown in command responses and browse results.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

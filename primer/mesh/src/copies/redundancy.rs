@@ -2,38 +2,38 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Treatment of a message while too few nodes can take a copy. A later variant is stricter.
+/// What to do with a message when too few nodes are available to replicate it. Ordered from least to most strict.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum UnderReplicated {
-    /// Acknowledges and counts the message, and copies it later.
+    /// Acknowledges the message, counts it as under-replicated, and replicates it later.
     #[default]
     Accept,
-    /// Stores and delivers the message, and holds the acknowledgement back until the copies exist.
+    /// Stores and delivers the message, but delays the acknowledgment until it has been replicated.
     Wait,
     /// Refuses the message.
     Reject,
 }
 
-/// Moment at which the copy at another node counts.
+/// When a copy on another node counts toward an acknowledgment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CopySync {
-    /// In memory. The node writes the copy with its next commit.
+    /// Once the copy is in that node's memory. It is written to disk with the node's next commit.
     #[default]
     Memory,
-    /// On the disk.
+    /// Once the copy is on that node's disk.
     Batch,
 }
 
-/// Copies that an acknowledgement stands for.
+/// The replication required before a message is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Redundancy {
-    /// Number of nodes with the message, at least 1. Default: 2.
+    /// Number of nodes that must hold the message. Must be at least 1. Defaults to 2.
     pub copies: usize,
-    /// Treatment of a message with fewer copies.
+    /// What to do when too few nodes are available.
     pub under_replicated: UnderReplicated,
-    /// Moment at which a copy counts.
+    /// Whether a copy must be on disk before it counts.
     pub copy_sync: CopySync,
 }
 

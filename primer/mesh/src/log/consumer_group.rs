@@ -79,7 +79,7 @@ pub enum Source {
 
 /// Records that have been dispatched, and not delivered yet.
 #[derive(Debug)]
-#[must_use = "the consumers wait for their records"]
+#[must_use = "consumers keep waiting unless the records are delivered"]
 pub struct Round {
     hands: Vec<Vec<Dispatched<Dispatch>>>,
     /// Work before the delivery.

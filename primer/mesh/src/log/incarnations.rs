@@ -123,7 +123,7 @@ impl Incarnations {
 
     /// Ends the local incarnation, and continues with the random one `next`.
     pub fn renew(&mut self, next: Incarnation) {
-        let name = "an earlier disk of this node".to_owned();
+        let name = "this node (previous disk)".to_owned();
         self.identity.known.push(KnownIncarnation {
             incarnation: self.own.incarnation,
             has_ended: true,

@@ -42,15 +42,24 @@ impl Objection {
     pub const fn text(self) -> &'static str {
         match self {
             Self::NoSuccessor => "no other node can take over",
-            Self::SessionsNotCopied => "messages of sessions are still being copied, or a node has no room for them",
-            Self::OnlyCopy => "cluster.copies is 1: run `primer cluster drain` first",
-            Self::QueuesNotCopied => "messages of queues are still being copied, or the other nodes are full",
-            Self::LogsNotCopied => {
-                "records of logs have no copy yet, or too few other voters answer: see `primer log ls`"
-            }
-            Self::OtherDiskFailed => "the disk of another node takes no writes: see `primer cluster status`",
-            Self::LogsMisplaced => "a log is still moving to its nodes: see `primer log ls`",
-            Self::SlowLink => "messages between nodes wait for seconds: see `primer cluster status`",
+            Self::SessionsNotCopied => "session messages are still being replicated, or a node has no space for them",
+            Self::OnlyCopy => "messages have no replicas because `cluster.copies` is 1",
+            Self::QueuesNotCopied => "queue messages are still being replicated, or the other nodes are full",
+            Self::LogsNotCopied => "log records are not replicated yet, or too few other voters are reachable",
+            Self::OtherDiskFailed => "another node's disk is not writable",
+            Self::LogsMisplaced => "a log is still moving to its assigned nodes",
+            Self::SlowLink => "messages between nodes are delayed by several seconds",
+        }
+    }
+
+    /// Returns what an operator can do about the objection.
+    #[must_use]
+    pub const fn hint(self) -> Option<&'static str> {
+        match self {
+            Self::NoSuccessor | Self::SessionsNotCopied | Self::QueuesNotCopied => None,
+            Self::OnlyCopy => Some("run `primer cluster drain` first"),
+            Self::LogsNotCopied | Self::LogsMisplaced => Some("see `primer log ls`"),
+            Self::OtherDiskFailed | Self::SlowLink => Some("see `primer cluster status`"),
         }
     }
 }

@@ -5,6 +5,8 @@ use std::{
     sync::Arc,
 };
 
+use primer_diagnostic::Diagnostic;
+
 use super::StartError;
 use crate::{
     cluster::ClusterOptions,
@@ -17,7 +19,7 @@ use crate::{
 /// Settings for the cluster of a node that has not started.
 #[derive(Debug, Default)]
 pub(super) struct ClusterSettings {
-    pub(super) invitation: Option<Result<Invitation, String>>,
+    pub(super) invitation: Option<Result<Invitation, Diagnostic>>,
     pub(super) bind: Option<SocketAddr>,
     pub(super) options: ClusterOptions,
 }
@@ -63,8 +65,8 @@ fn share_bound_queues(node: &Node) {
     }
 }
 
-pub(super) fn read_line(line: &str) -> Result<Invitation, String> {
+pub(super) fn read_line(line: &str) -> Result<Invitation, Diagnostic> {
     let invitation = line.trim().parse::<Invitation>().map_err(|error| error.to_string())?;
-    invitation.secret.check_unpublished().map_err(|error| error.to_string())?;
+    invitation.secret.check_unpublished()?;
     Ok(invitation)
 }

@@ -17,44 +17,58 @@ use crate::{
     store::{self, Disk, Folder, FolderError, NodeStorage, OpenError},
 };
 
-/// Error of a node that did not start. Nothing is left running.
+/// An error returned when a node fails to start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The store in the data directory does not open.
-    #[error("cannot open the data directory {}", directory.display())]
+    /// The store in the data directory could not be opened.
+    #[error("failed to open data directory {}", directory.display())]
     Store {
         /// The data directory.
         directory: PathBuf,
-        /// The cause.
+        /// The underlying error.
         source: OpenError,
     },
     /// A queue definition is invalid.
     #[error(transparent)]
     Queue(#[from] QueueError),
-    /// The thread that opened the store ended early.
-    #[error("the data directory was not opened: {0}")]
+    /// The thread that opens the store exited unexpectedly.
+    #[error("failed to open data directory: {0}")]
     Opening(String),
-    /// The line for the cluster is invalid.
-    #[error("cannot join the cluster: {0}")]
-    Line(String),
-    /// A node of the cluster has refused the secret, and none has accepted it.
-    #[error("the node at {address} has refused the secret: give this node the same line as the members")]
+    /// The join string is invalid.
+    #[error("failed to join cluster: {0}")]
+    Line(primer_diagnostic::Diagnostic),
+    /// A cluster member rejected the secret, and no other member accepted it.
+    #[error("node at {address} rejected the cluster secret")]
     SecretRefused {
-        /// Address of the other node.
+        /// The address of the member that rejected the secret.
         address: String,
     },
-    /// The node cannot listen for other nodes.
-    #[error("cannot listen for other nodes on {address}: give the builder another address with `cluster_bind`")]
+    /// The node could not listen for connections from other nodes.
+    #[error("failed to listen for cluster connections on {address}")]
     Listen {
-        /// The address.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// The cause.
+        /// The underlying I/O error.
         source: io::Error,
     },
+}
+
+impl primer_diagnostic::Hint for StartError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Folder(error) => error.hint(),
+            Self::Store { source, .. } => source.hint(),
+            Self::Queue(error) => error.hint(),
+            Self::Opening(_) => None,
+            Self::Line(error) => error.hint.clone(),
+            Self::SecretRefused { .. } => Some("use the same invitation as the other cluster members".to_owned()),
+            Self::Listen { .. } => Some("set a different address with `Builder::cluster_bind`".to_owned()),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -63,7 +77,7 @@ enum Data {
     Disk(Arc<dyn Disk>),
 }
 
-/// Settings of a node before its start, made by [`Node::builder`].
+/// Configures and starts a [`Node`]. Created by [`Node::builder`].
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -84,8 +98,8 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Stores queues in this directory, so that they survive restarts. Creates the directory if it is missing. By
-    /// default all queues are in memory only.
+    /// Stores queues in this directory so that they survive restarts. The directory is created if it does not exist. By
+    /// default, queues are kept in memory only.
     #[must_use]
     pub fn data_dir(mut self, directory: impl AsRef<Path>) -> Self {
         self.data = Some(Data::Folder(directory.as_ref().to_owned()));
@@ -102,25 +116,26 @@ impl Builder {
         self
     }
 
-    /// Sets the options of the durable store: its disk budget, and when an acknowledgement may be given.
+    /// Configures the durable store, including its disk limit and when messages are acknowledged.
     #[must_use]
     pub fn store(mut self, options: store::Options) -> Self {
         self.store = options;
         self
     }
 
-    /// Sets the number of bytes of memory that all queues may take together. Default: 1 GiB.
+    /// Sets the total memory that all queues may use, in bytes. Defaults to 1 GiB.
     #[must_use]
     pub const fn memory_limit(mut self, bytes: usize) -> Self {
         self.memory_bytes_max = Some(bytes);
         self
     }
 
-    /// Defines the queues whose names match a pattern, such as `jobs`, `plant/+/alarms` or `plant/#`. The most specific
-    /// matching pattern applies. A pattern without wildcards creates its queue when the node starts.
+    /// Sets the definition for queues whose names match a pattern, such as `jobs`, `plant/+/alarms` or `plant/#`. If
+    /// several patterns match, the most specific one wins. A pattern without wildcards also creates the queue at
+    /// startup.
     ///
-    /// In a cluster, the pattern holds at this node alone, like the configuration of a broker. Only a queue that is
-    /// bound to topics is defined at all nodes. [`Node::create_queue`] does that for any queue.
+    /// In a cluster, the definition applies only to this node, like a broker's configuration file, unless the queue is
+    /// bound to topics. Use [`Node::create_queue`] to define any queue on every node.
     #[must_use]
     pub fn queue(mut self, pattern: impl Into<String>, definition: Definition) -> Self {
         self.queues.push((pattern.into(), definition));
@@ -130,15 +145,15 @@ impl Builder {
     /// Starts the node on the current tokio runtime.
     ///
     /// # Errors
-    /// Fails if a definition is invalid, the data directory does not open, the node cannot listen for other nodes, or
-    /// its cluster refuses the secret.
+    /// Returns an error if a definition is invalid, the data directory cannot be opened, the cluster port cannot be
+    /// bound, or the cluster rejects the secret.
     ///
     /// # Panics
-    /// Panics when called outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     ///
     /// # Cancel safety
-    /// This method is not cancel safe: a node that has begun to start is not shut down, and may keep its data directory
-    /// and its port.
+    /// This method is not cancel safe. A partially started node is not shut down and may keep holding its data
+    /// directory and port.
     pub async fn start(self) -> Result<Node, StartError> {
         let node = Node::still(self.memory_bytes_max.unwrap_or(1 << 30));
         for (pattern, definition) in self.queues {
@@ -160,25 +175,28 @@ impl Builder {
     }
 }
 
-/// # In a cluster
+/// # Clustering
 ///
-/// These functions need the feature `cluster`.
+/// These methods require the `cluster` feature.
 #[cfg(feature = "cluster")]
 impl Builder {
-    /// Makes the node a member of a cluster. The line is `SECRET@HOST,HOST`, with a secret of at least 16 characters,
-    /// and the addresses of one or more members. The node's own address may be among them, so all nodes can get the
-    /// same line. `primer cluster invite` prints the line of a cluster of brokers.
+    /// Joins a cluster.
     ///
-    /// Queues, logs, shared tables and topics are then those of the cluster. The node holds copies for the others, so
-    /// give it a [data directory](Self::data_dir). [`start`](Self::start) waits up to 3 seconds for the other nodes,
-    /// and succeeds if none answers. It fails with [`StartError::SecretRefused`] if a node refuses the secret in that
-    /// time, and no other node accepts it.
+    /// The join string has the form `SECRET@HOST,HOST`: a secret of at least 16 characters, followed by the addresses
+    /// of one or more members. The list may include this node, so every node can use the same string. To join a cluster
+    /// of brokers, use the string printed by `primer cluster invite`.
+    ///
+    /// Queues, logs, shared tables and topics are shared across the cluster. This node stores replicas for other
+    /// members, so it should have a [data directory](Self::data_dir).
+    ///
+    /// [`start`](Self::start) waits up to 3 seconds for other nodes and succeeds even if none responds. It returns
+    /// [`StartError::SecretRefused`] if a node rejects the secret during that time and no other node accepts it.
     ///
     /// ```no_run
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let line = std::env::var("PRIMER_JOIN")?;
     /// let node = primer::Node::builder().data_dir("data").join(&line).start().await?;
-    /// node.queue("jobs")?.push("water the plants").await?; // two nodes have the job now
+    /// node.queue("jobs")?.push("water the plants").await?; // the job is now stored on two nodes
     /// # Ok(()) }
     /// ```
     #[must_use]
@@ -187,15 +205,15 @@ impl Builder {
         self
     }
 
-    /// Sets the address on which the node listens for other nodes. Default: port 7883 on all interfaces.
+    /// Sets the address to listen on for connections from other nodes. Defaults to port 7883 on all interfaces.
     #[must_use]
     pub const fn cluster_bind(mut self, address: SocketAddr) -> Self {
         self.cluster.bind = Some(address);
         self
     }
 
-    /// Sets the name and the zone of the node, and the number of copies. Default: the name of the machine, no zone,
-    /// and two copies. The seeds come from the line of [`join`](Self::join).
+    /// Sets cluster options such as the node's name, zone and number of copies. Defaults to the host name, no zone, and
+    /// two copies. The seeds are taken from the string passed to [`join`](Self::join).
     #[must_use]
     pub fn cluster_options(mut self, options: crate::cluster::ClusterOptions) -> Self {
         self.cluster.options = options;
@@ -227,14 +245,20 @@ fn open(node: &Node, data: Data, store: store::Options) -> Result<(), StartError
     storage.store().on_alarm(Arc::clone(&node.parts.queues.timers).into());
     node.parts.services.keep_in(storage);
     node.backend().restore(found, &state);
-    let directory = directory.display();
+    let path = directory.display();
     let messages = report.messages;
     let queues = node.parts.queues.registry.all().len();
-    tracing::info!(%directory, queues, messages, was_unclean = report.was_unclean, "the data directory is open");
+    tracing::info!(%path, queues, messages, was_unclean = report.was_unclean, "opened data directory");
     if report.files_damaged() > 0 || report.damaged > 0 {
         let missing = &report.missing;
         let set_aside = report.set_aside.len();
-        tracing::error!(%directory, ?missing, set_aside, damaged_messages = report.damaged, "messages may be lost");
+        tracing::error!(
+            %path,
+            ?missing,
+            set_aside,
+            damaged_messages = report.damaged,
+            "data directory is damaged; messages may have been lost"
+        );
     }
     Ok(())
 }

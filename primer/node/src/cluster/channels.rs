@@ -21,7 +21,7 @@ use crate::system::spawn;
 
 /// Means to confirm one request. The sender waits for that, or until this node falls silent.
 #[derive(Debug)]
-#[must_use = "the sender waits for the confirmation"]
+#[must_use = "the sender keeps waiting unless the request is confirmed"]
 pub struct Responder {
     cluster: Cluster,
     to: Option<ReplyTo>,
@@ -123,7 +123,11 @@ impl Channels {
 fn decode<R: Request>(bytes: &[u8]) -> Option<R> {
     let request = R::from_bytes(bytes);
     if request.is_none() {
-        tracing::warn!("Ignored a damaged request on {}: run the same version of Primer on all nodes", R::CHANNEL);
+        tracing::warn!(
+            channel = R::CHANNEL,
+            hint = "run the same version of Primer on all nodes",
+            "ignoring malformed cluster request"
+        );
     }
     request
 }

@@ -7,17 +7,19 @@ use std::{
     time::Duration,
 };
 
+use primer_diagnostic::Diagnostic;
 use primer_mesh::{
     limits::{LOST_MS, MESH_TICK_MS},
     link::{
-        endpoint::{NodeFrame, Target},
-        wire::Encoder,
+        endpoint::{LogLine, NodeFrame, Severity, Target},
+        wire::{Encoder, WireError},
     },
 };
 use tokio::{
     io::AsyncWriteExt,
     time::{sleep, sleep_until, timeout},
 };
+use tracing::{Instrument, field::display};
 
 use super::{Cluster, PeerStream, Shared, host::Departure, link::LinkTask};
 
@@ -118,7 +120,7 @@ async fn accept(shared: Arc<Shared>) {
         match shared.transport.accept().await {
             Ok(peer) => begin(&shared, peer, None),
             Err(error) => {
-                tracing::debug!("A connection to the cluster port failed: {error}");
+                tracing::debug!(%error, "failed to accept cluster connection");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -135,7 +137,7 @@ pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
             Ok(peer) => Some(peer),
             Err(why) => {
                 // The loss of a node is in the log already.
-                why.filter(|_| matches!(target, Target::Seed(_))).into_iter().for_each(|why| tell(&shared, &why));
+                why.filter(|_| matches!(target, Target::Seed(_))).into_iter().for_each(|line| tell(&shared, *line));
                 None
             }
         };
@@ -147,25 +149,52 @@ pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
 }
 
 /// Connects to the first address that works. Returns the last error if there is none.
-async fn try_addresses(shared: &Shared, addresses: &[String]) -> Result<PeerStream, Option<String>> {
+async fn try_addresses(shared: &Shared, addresses: &[String]) -> Result<PeerStream, Option<Box<LogLine>>> {
     let mut last = None;
     for address in addresses {
         let error = match timeout(DIAL_TIMEOUT, shared.transport.dial(address)).await {
             Ok(Ok(peer)) => return Ok(peer),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer".to_owned(),
+            Ok(Err(error)) => error,
+            Err(_) => io::Error::other("connection timed out"),
         };
-        last = Some(format!("Cannot connect to the node at {address}: {error}"));
+        let line = failure("failed to connect to node; retrying every second", &error);
+        last = Some(Box::new(LogLine { peer: Some(address.clone()), ..line }));
     }
     Err(last)
 }
 
+/// Logs a line of the state machine. The line names its own node, which may not be that of the current span.
+pub(super) fn log(line: &LogLine) {
+    let LogLine { severity, message, node, node_id, peer, error, hint } = line;
+    let (node, hint) = (node.as_deref(), hint.as_deref());
+    let (node_id, peer, error) = (node_id.map(display), peer.as_ref().map(display), error.as_deref());
+    match severity {
+        Severity::Debug => tracing::debug!(parent: None, node, node_id, peer, error, hint, "{message}"),
+        Severity::Info => tracing::info!(parent: None, node, node_id, peer, error, hint, "{message}"),
+        Severity::Warning => tracing::warn!(parent: None, node, node_id, peer, error, hint, "{message}"),
+        Severity::Error => tracing::error!(parent: None, node, node_id, peer, error, hint, "{message}"),
+    }
+}
+
+/// Returns the hint that goes with the error of a connection.
+pub(crate) fn hint_of(error: &io::Error) -> Option<String> {
+    let cause = error.get_ref()?;
+    if let Some(WireError::Version(_)) = cause.downcast_ref() {
+        return Some("upgrade the older node".to_owned());
+    }
+    cause.downcast_ref::<Diagnostic>()?.hint.clone()
+}
+
+fn failure(message: &'static str, error: &io::Error) -> LogLine {
+    LogLine { error: Some(error.to_string()), hint: hint_of(error), ..LogLine::new(Severity::Warning, message) }
+}
+
 /// Logs an error of a connection that is opened again every second, once. Nodes that start at the same time do not find
 /// each other at once, so that errors of the first seconds are not logged.
-fn tell(shared: &Arc<Shared>, error: &str) {
+fn tell(shared: &Arc<Shared>, line: LogLine) {
     let is_early = shared.clock.now_ms() < shared.started_ms + LOST_MS;
     if !is_early {
-        shared.act_now(|endpoint, _| endpoint.warn_once(format!("{error}. This node tries again every second")));
+        shared.act_now(|endpoint, _| endpoint.warn_once(line));
     }
 }
 
@@ -187,25 +216,29 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
     });
     let Some(id) = id else { return };
     let own = Arc::clone(shared);
-    spawn(shared, async move {
+    // At the error level, so that the span is enabled at any log level.
+    let span = tracing::error_span!(parent: None, "peer", node_id = %peer.node, address = %peer.address);
+    let task = async move {
         let shared = own;
         let node = peer.node;
-        let address = peer.address.clone();
-        let why = LinkTask::new(Arc::clone(&shared), id, peer).await;
-        match why.kind() {
-            io::ErrorKind::InvalidData => {
-                let name = shared.endpoint.lock().name_of(node);
-                tell(&shared, &format!("Cannot talk to {name}: {why}"));
-            }
-            _ => tracing::debug!("The connection to {address} has ended: {why}"),
+        let error = LinkTask::new(Arc::clone(&shared), id, peer).await;
+        if error.kind() == io::ErrorKind::InvalidData {
+            let line = failure("cluster protocol error; reconnecting every second", &error);
+            let line = line.about(&shared.endpoint.lock().mesh, node);
+            tell(&shared, line);
+        } else {
+            tracing::debug!(%error, "cluster connection closed");
         }
         shared.act_now(|endpoint, _| endpoint.handle_closed(id));
-    });
+    };
+    spawn(shared, task.instrument(span));
 }
 
 /// Tells a node that an operator has removed it. Nothing that the node sends is used.
 fn turn_away(shared: &Arc<Shared>, PeerStream { mut stream, node, .. }: PeerStream) {
-    let warning = format!("Refused the removed node {node}: `primer cluster forget --undo {node}` lets it in again");
+    let warning =
+        LogLine { node_id: Some(node), ..LogLine::new(Severity::Warning, "rejected connection from removed node") }
+            .with_hint(format!("to let the node rejoin, run `primer cluster forget --undo {node}`"));
     shared.act_now(|endpoint, _| endpoint.warn_once(warning));
     let mut encoder = Encoder::default();
     let mut bytes = Vec::new();

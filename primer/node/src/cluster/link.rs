@@ -66,7 +66,7 @@ impl LinkTask {
         let now_ms = self.cluster.clock.now_ms();
         let state = endpoint.poll_transmit(now_ms, self.id, &mut self.output, BUFFER_BYTES, cx.waker());
         if state == LinkState::Closed {
-            return Err(io::Error::other("the connection is not used any more"));
+            return Err(io::Error::other("connection is no longer needed"));
         }
         let mut wakers = Vec::new();
         pass_signals(&mut endpoint, &mut wakers);
@@ -84,7 +84,7 @@ impl LinkTask {
         ready!(Pin::new(&mut self.peer.stream).poll_read(cx, &mut buffer))?;
         let len = buffer.filled().len();
         if len == 0 {
-            return Poll::Ready(Err(io::Error::other("the other node has closed the connection")));
+            return Poll::Ready(Err(io::Error::other("connection closed by peer")));
         }
         let mut frames = Vec::new();
         let bytes = self.input.get(..len).unwrap_or_default();

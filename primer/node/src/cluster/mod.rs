@@ -38,7 +38,7 @@ use primer_mesh::{
     limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
     link::{
         endpoint::{
-            self, Endpoint, LogLine, Publisher, SavedRow, Severity, Signal, Todo,
+            self, Endpoint, Publisher, SavedRow, Signal, Todo,
             content::{Common, TABLES, common_key, retained_key, session_key, table_key},
         },
         forwards::Parcel,
@@ -52,7 +52,7 @@ use primer_mesh::{
 use tokio::sync::{Notify, oneshot};
 
 #[cfg(feature = "cluster")]
-pub(crate) use self::driver::ACCEPT_PAUSE;
+pub(crate) use self::driver::{ACCEPT_PAUSE, hint_of};
 pub use self::{
     calls::{Call, NoReply, Replies},
     channels::{Channels, Responder},
@@ -102,29 +102,29 @@ pub const OWN_TABLE: &str = "$cluster";
 /// history.
 pub(crate) const HAS_MET_ALL: &str = "has_met_all";
 
-/// Settings of a node in a cluster.
+/// Cluster options for a node.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterOptions {
-    /// Name of the node, for people.
+    /// A human-readable name for the node.
     pub name: String,
-    /// Site of the node.
+    /// The zone, or site, where the node runs.
     pub zone: String,
-    /// Addresses at which other nodes reach this one. If empty, the node uses the addresses of its own connections.
+    /// Addresses to advertise to other nodes. If empty, the local addresses of the node's connections are used.
     pub addresses: Vec<String>,
-    /// Addresses of nodes of the cluster. One that works is enough, and an address of this node does no harm.
-    /// `Builder::join` replaces them by those of its line.
+    /// Addresses of cluster members to contact. One reachable address is enough, and the list may include this node.
+    /// `Builder::join` replaces these with the addresses in the join string.
     pub seeds: Vec<String>,
-    /// True for the node that has created the cluster. Its values from before the cluster replace those of the nodes
-    /// that join.
+    /// Whether this node created the cluster. If so, values that it stored before clustering take precedence over those
+    /// of joining nodes.
     pub is_first: bool,
-    /// Copies that an acknowledgement stands for, unless a queue has its own settings.
+    /// The replication required before a message is acknowledged. Queues can override this.
     pub redundancy: Redundancy,
-    /// True for a node that only votes about logs, and stores no messages.
+    /// Whether this node is a witness, which votes on logs but stores no messages.
     pub is_witness: bool,
-    /// True if five nodes vote about logs instead of three.
+    /// Whether logs use five voters instead of three.
     pub has_five_voters: bool,
-    /// True if the links between zones are metered or slow. An idle node then probes the nodes of other zones now and
-    /// then, instead of sending them five heartbeats a second. Without zones, that applies to all nodes.
+    /// Whether links between zones are metered or slow. If so, an idle node probes nodes in other zones occasionally
+    /// instead of sending five heartbeats per second. If no zones are configured, this applies to all nodes.
     pub is_wan: bool,
 }
 
@@ -891,14 +891,7 @@ impl Shared {
     fn carry_out(self: &Arc<Self>, todo: Todo, has_new_view: bool) {
         let Todo { dials, arrived, remarks, retained, sessions, common, change, dropped } = todo;
         dials.into_iter().for_each(|target| driver::dial(self, target));
-        for LogLine { severity, text } in remarks {
-            match severity {
-                Severity::Debug => tracing::debug!("{text}"),
-                Severity::Info => tracing::info!("{text}"),
-                Severity::Warning => tracing::warn!("{text}"),
-                Severity::Error => tracing::error!("{text}"),
-            }
-        }
+        remarks.iter().for_each(driver::log);
         if dropped > 0 {
             self.host.count_dropped(dropped);
         }

@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use primer_diagnostic::{Context, Diagnostic};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::definition::setting::Settings;
 
-/// Fields of a definition with their new values. The other fields stay as they are.
+/// Settings to change, with their new values. Omitted settings are left unchanged.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DefinitionChanges(pub BTreeMap<String, Value>);
 
 impl DefinitionChanges {
     /// Returns the changed definition. `null` returns a setting to its default.
-    pub(crate) fn apply<D: Settings>(self, base: &D) -> Result<D, String> {
+    pub(crate) fn apply<D: Settings>(self, base: &D) -> Result<D, Diagnostic> {
         let mut all = json!(base);
         let defaults = json!(D::default());
         for (name, value) in self.0 {
@@ -23,10 +24,10 @@ impl DefinitionChanges {
                 _ if name == "groups" => merged(all.get(&name), value),
                 _ => value,
             };
-            D::check_setting(&name, &value).map_err(|why| format!("`{name}`: {why}"))?;
+            D::check_setting(&name, &value).with_context(|| format!("`{name}`"))?;
             all[name] = value;
         }
-        D::deserialize(all).map_err(|error| format!("`definition`: {error}"))
+        D::deserialize(all).context("invalid `definition`")
     }
 }
 

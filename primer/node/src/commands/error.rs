@@ -1,30 +1,34 @@
-//! The one error of all commands. Each frontend derives its own form from the [`ErrorCode`], and never from the words.
+//! The error type of all commands. Frontends choose their status from the [`ErrorCode`], never from the message.
 
-/// Refusal or failure of a command.
+use primer_diagnostic::{Diagnostic, Hint};
+
+/// Error returned by a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct CommandError {
     /// Kind of the error, for programs.
     pub code: ErrorCode,
-    /// Sentence for people: what is wrong, and what to do.
+    /// What failed, and why.
     pub message: String,
+    /// What the user can do about it.
+    pub hint: Option<String>,
 }
 
 /// Kind of a [`CommandError`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorCode {
-    /// The command is invalid, or does not fit the present state.
+    /// The command is invalid, or is not allowed in the current state.
     BadRequest,
-    /// The command names something that does not exist. Nothing has changed.
+    /// The command refers to something that does not exist. Nothing has changed.
     NotFound,
-    /// The name is taken. Nothing has changed.
+    /// The name is already in use. Nothing has changed.
     AlreadyExists,
-    /// A disk or another node does not answer, or the node is stopping. The change may have been made.
+    /// A disk or another node is not responding, or the node is shutting down. The change may have been applied.
     Unavailable,
 }
 
 impl ErrorCode {
-    /// Returns the stable name, which is that of EMQX's REST API.
+    /// Returns the stable name of the code, as in EMQX's REST API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -37,43 +41,72 @@ impl ErrorCode {
 }
 
 impl CommandError {
+    /// Creates an error from a string, a [`Diagnostic`], or a typed error that implements [`Hint`].
+    pub fn new(code: ErrorCode, error: impl Into<Diagnostic>) -> Self {
+        let Diagnostic { message, hint } = error.into();
+        Self { code, message, hint }
+    }
+
+    /// Creates an error with [`ErrorCode::BadRequest`].
+    pub fn invalid(error: impl Into<Diagnostic>) -> Self {
+        Self::new(ErrorCode::BadRequest, error)
+    }
+
     /// Creates an error with [`ErrorCode::NotFound`].
-    pub fn not_found(message: impl Into<String>) -> Self {
-        Self { code: ErrorCode::NotFound, message: message.into() }
+    pub fn not_found(error: impl Into<Diagnostic>) -> Self {
+        Self::new(ErrorCode::NotFound, error)
     }
 
     /// Creates an error with [`ErrorCode::AlreadyExists`].
-    pub fn exists(message: impl Into<String>) -> Self {
-        Self { code: ErrorCode::AlreadyExists, message: message.into() }
+    pub fn exists(error: impl Into<Diagnostic>) -> Self {
+        Self::new(ErrorCode::AlreadyExists, error)
     }
 
     /// Creates an error with [`ErrorCode::Unavailable`].
-    pub fn unavailable(message: impl Into<String>) -> Self {
-        Self { code: ErrorCode::Unavailable, message: message.into() }
+    pub fn unavailable(error: impl Into<Diagnostic>) -> Self {
+        Self::new(ErrorCode::Unavailable, error)
     }
 
-    /// Creates the error of a component that has ended.
+    /// Creates the error for a command that arrives during shutdown.
     #[must_use]
     pub fn stopping() -> Self {
-        Self::unavailable("the broker is stopping")
+        Self::unavailable("the broker is shutting down")
     }
 
-    /// Creates the error for a change that is only in memory.
+    /// Creates the error for a change that was applied in memory only.
     #[must_use]
     pub fn not_stored() -> Self {
-        Self::unavailable("it was done, and the disk did not take it, so a restart may undo it: check the disk")
+        Self::unavailable("the change was applied but could not be written to disk, so a restart may undo it")
+            .with_hint("check the disk, then repeat the command")
+    }
+
+    /// Sets the hint, replacing any previous one.
+    #[must_use]
+    pub fn with_hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
     }
 }
 
-/// A bare sentence is a [bad request](ErrorCode::BadRequest).
+impl Hint for CommandError {
+    fn hint(&self) -> Option<String> {
+        self.hint.clone()
+    }
+}
+
+impl From<Diagnostic> for CommandError {
+    fn from(error: Diagnostic) -> Self {
+        Self::invalid(error)
+    }
+}
+
 impl From<String> for CommandError {
     fn from(message: String) -> Self {
-        Self { code: ErrorCode::BadRequest, message }
+        Self::invalid(message)
     }
 }
 
 impl From<&str> for CommandError {
     fn from(message: &str) -> Self {
-        message.to_owned().into()
+        Self::invalid(message)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{fmt::Display, ops::RangeInclusive};
 
+use primer_diagnostic::Diagnostic;
 use serde::Serialize;
 
 /// Maximum number of queues or messages in one answer.
@@ -14,7 +15,7 @@ pub(crate) const MESSAGES_DEFAULT: usize = 20;
 ///
 /// # Errors
 /// Names the field and the range, if the number is not in `range`.
-pub fn within<T>(field: &str, given: Option<T>, default: T, range: RangeInclusive<T>) -> Result<T, String>
+pub fn within<T>(field: &str, given: Option<T>, default: T, range: RangeInclusive<T>) -> Result<T, Diagnostic>
 where
     T: Copy + PartialOrd + Display + TryInto<usize>,
 {
@@ -22,8 +23,8 @@ where
     let is_open = (*range.end()).try_into().is_ok_and(|most| most == usize::MAX);
     match (range.start(), range.end()) {
         _ if range.contains(&number) => Ok(number),
-        (least, _) if is_open => Err(format!("`{field}` is to be {least} at least, and is {number}")),
-        (least, most) => Err(format!("`{field}` is to be {least} to {most}, and is {number}")),
+        (least, _) if is_open => Err(format!("`{field}` must be at least {least}, got {number}").into()),
+        (least, most) => Err(format!("`{field}` must be between {least} and {most}, got {number}").into()),
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use primer_diagnostic::{Context, Diagnostic};
 use serde_json::{Map, Value, json};
 
 use super::{Caller, CommandContext, CommandError, Commands};
@@ -18,41 +19,43 @@ pub(crate) struct Request {
     /// Correlation data, repeated in the answer.
     pub(crate) correlation: Option<Value>,
     /// Fields of the command, or the reason why the command is invalid.
-    pub(crate) fields: Result<Map<String, Value>, String>,
+    pub(crate) fields: Result<Map<String, Value>, Diagnostic>,
 }
 
 /// Reads a request.
 ///
 /// # Errors
 /// Fails if the body is not a request. None of its commands can be executed then.
-pub(crate) fn read(body: &[u8]) -> Result<Vec<Request>, String> {
-    const SHAPE: &str = r#"{"commands":[{"command":"listQueues"}]}"#;
-    let read: Value = serde_json::from_slice(body).map_err(|error| format!("the request is no JSON: {error}"))?;
-    let Value::Object(mut object) = read else { return Err(format!("the request is to be an object: {SHAPE}")) };
+pub(crate) fn read(body: &[u8]) -> Result<Vec<Request>, Diagnostic> {
+    let invalid = |message: &str| {
+        Diagnostic::new(message).with_hint(r#"a request looks like {"commands":[{"command":"listQueues"}]}"#)
+    };
+    let read: Value = serde_json::from_slice(body).context("request is not valid JSON")?;
+    let Value::Object(mut object) = read else { return Err(invalid("request must be a JSON object")) };
     let commands = match object.remove("commands") {
         Some(Value::Array(commands)) => commands,
-        Some(_) => return Err(format!("`commands` is to be a list: {SHAPE}")),
-        None => return Err(format!("`commands` is missing: {SHAPE}")),
+        Some(_) => return Err(invalid("`commands` must be an array")),
+        None => return Err(invalid("missing field `commands`")),
     };
     if let Some(unknown) = object.keys().next() {
-        return Err(format!("there is no field `{unknown}` in a request: {SHAPE}"));
+        return Err(invalid(&format!("unknown field `{unknown}` in request")));
     }
     match commands.len() {
-        0 => Err(format!("`commands` is empty: {SHAPE}")),
+        0 => Err(invalid("`commands` must not be empty")),
         1..=COMMANDS_MAX => Ok(commands.into_iter().map(request).collect()),
-        many => Err(format!("`commands` has {many} commands, and a request may have {COMMANDS_MAX}")),
+        many => Err(format!("`commands` must have at most {COMMANDS_MAX} entries, got {many}").into()),
     }
 }
 
 fn request(one: Value) -> Request {
-    let unknown = |why: String| Request { name: "unknown".to_owned(), correlation: None, fields: Err(why) };
+    let unknown = |why: &str| Request { name: "unknown".to_owned(), correlation: None, fields: Err(why.into()) };
     let Value::Object(mut object) = one else {
-        return unknown("a command is to be an object with the field `command`".to_owned());
+        return unknown("each command must be an object with a `command` field");
     };
     let correlation = object.remove("correlationData");
     match object.remove("command") {
         Some(Value::String(name)) => Request { name, correlation, fields: Ok(object) },
-        _ => Request { correlation, ..unknown("`command` is missing: what is to be done".to_owned()) },
+        _ => Request { correlation, ..unknown("missing field `command`") },
     }
 }
 
@@ -72,15 +75,18 @@ pub async fn execute(
 ) -> Vec<Value> {
     let requests = match read(body) {
         Ok(requests) => requests,
-        Err(why) => return vec![refuse(&why)],
+        Err(why) => return vec![entry("unknown", None, Err(why.into()))],
     };
     let mut answers = Vec::with_capacity(requests.len());
     for Request { name, correlation, fields } in requests {
         // A login can end in the middle of a request, whose later commands could otherwise make a new one.
         let is_revoked = caller.as_ref().is_some_and(|caller| !caller.is_authorized());
         let done = match fields {
-            Ok(_) if is_revoked => Err("the login has ended, or may no longer give commands".into()),
-            Ok(_) if room == 0 => Err("the answers before this one fill a response: ask again for this one".into()),
+            Ok(_) if is_revoked => Err("login has expired or is no longer authorized to run commands".into()),
+            Ok(_) if room == 0 => {
+                Err(CommandError::invalid("command skipped because the response size limit was reached")
+                    .with_hint("send the command in a separate request"))
+            }
             Ok(fields) => commands.carry_out(&name, fields, CommandContext { caller: caller.clone(), room }).await,
             Err(why) => Err(why.into()),
         };
@@ -94,7 +100,7 @@ pub async fn execute(
 
 /// Returns the answer to a request that is refused as a whole.
 #[must_use]
-pub fn refuse(why: &str) -> Value {
+pub fn refuse(why: impl Into<CommandError>) -> Value {
     entry("unknown", None, Err(why.into()))
 }
 
@@ -105,6 +111,9 @@ fn entry(name: &str, correlation: Option<Value>, outcome: Result<Value, CommandE
         Err(error) => {
             entry["error"] = error.message.into();
             entry["code"] = error.code.name().into();
+            if let Some(hint) = error.hint {
+                entry["hint"] = hint.into();
+            }
         }
     }
     if let Some(correlation) = correlation {

@@ -89,7 +89,8 @@ impl<S> Router<S> {
     fn route(&self, name: &str) -> Result<&Route<S>, CommandError> {
         self.routes.iter().find(|route| route.name == name).ok_or_else(|| {
             let known: Vec<&str> = self.routes.iter().map(|route| route.name).collect();
-            format!("there is no command `{name}`: it is one of {}", known.join(", ")).into()
+            CommandError::invalid(format!("unknown command {name:?}"))
+                .with_hint(format!("valid commands: {}", known.join(", ")))
         })
     }
 }
@@ -145,5 +146,5 @@ fn explain(error: &serde_path_to_error::Error<serde_json::Error>) -> CommandErro
 }
 
 pub(crate) fn write_json(value: &impl Serialize) -> Result<Value, CommandError> {
-    serde_json::to_value(value).map_err(|error| CommandError::unavailable(format!("cannot write JSON: {error}")))
+    serde_json::to_value(value).map_err(|error| CommandError::unavailable(format!("failed to serialize JSON: {error}")))
 }

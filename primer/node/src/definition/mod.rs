@@ -22,7 +22,7 @@ use crate::{
 /// High watermark of the delayed messages. Each has its due time in memory.
 const DELAYED_MAX: usize = 1_000_000;
 
-/// Nodes of a cluster that hold a queue. In JSON and TOML, a number or `"all"`.
+/// How many nodes in a cluster hold a queue. Written as a number or `"all"` in JSON and TOML.
 ///
 /// ```
 /// use primer::{Copies, Definition};
@@ -33,22 +33,22 @@ const DELAYED_MAX: usize = 1_000_000;
 #[serde(rename_all = "snake_case", expecting = "a number of nodes, or \"all\"")]
 #[non_exhaustive]
 pub enum Copies {
-    /// Every node, so that each side of a cut has the whole queue. An acknowledgement waits for as many nodes as the
-    /// cluster's default says.
+    /// Every node holds the queue, so both sides of a network partition have all its messages. Acknowledgments wait for
+    /// the cluster's default number of copies.
     All,
-    /// So many nodes, at least 1. A message is at as many nodes before its acknowledgement.
+    /// This many nodes, at least 1. A message is acknowledged once that many nodes have it.
     #[serde(untagged)]
     Nodes(usize),
 }
 
-/// Policy for new messages when a queue is at its high watermark.
+/// What happens to new messages when a queue reaches its high watermark.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// use primer::{Definition, Full, error::{PushError, Refused}};
-/// let one = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };
-/// let queue = node.create_queue("small", one)?;
+/// let definition = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };
+/// let queue = node.create_queue("small", definition)?;
 /// queue.push("a").await?;
 /// assert!(matches!(queue.push("b").await, Err(PushError::Refused { why: Refused::QueueFull, .. })));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
@@ -57,26 +57,26 @@ pub enum Copies {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Full {
-    /// Like `Reject` for a message that is pushed to the queue. Like `DropOldest` for a message that a binding or a
-    /// rule copies from a topic, because its publisher knows nothing of the queue.
+    /// Behaves like `Reject` for messages pushed directly to the queue, and like `DropOldest` for messages copied from
+    /// a topic by a binding or rule, whose publishers are unaware of the queue.
     #[default]
     Auto,
-    /// Refuses new messages with an error for the publisher.
+    /// Rejects new messages and returns an error to the publisher.
     Reject,
-    /// Drops the oldest messages, lowest priority first, down to nine tenths of the watermark, and counts them.
+    /// Drops the oldest messages, lowest priority first, until the queue is at 90% of the watermark. Drops are counted.
     DropOldest,
     /// Like `DropOldest`, but moves the messages to the dead-letter queue.
     DeadLetter,
 }
 
-/// Moment at which a queue has accepted a message, in a node with a data directory.
+/// When a queue confirms a push, on a node that has a data directory.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// use primer::{Definition, Durability};
-/// let fleeting = Definition { sync: Durability::Memory, ..Definition::default() };
-/// let queue = node.create_queue("positions", fleeting)?;
+/// let transient = Definition { sync: Durability::Memory, ..Definition::default() };
+/// let queue = node.create_queue("positions", transient)?;
 /// assert!(!queue.info().is_kept);
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
@@ -84,25 +84,25 @@ pub enum Full {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Durability {
-    /// At once. The message is in memory only and is lost when the process ends.
+    /// Immediately. The message is kept in memory only and is lost when the process exits.
     Memory,
-    /// At once. The message is written with the next commit.
+    /// Immediately. The message is written to disk with the next commit.
     Background,
-    /// Once the group commit with the message is on the disk.
+    /// After the group commit that contains the message has been synced to disk.
     #[default]
     Batch,
 }
 
-/// Source of the ordering key of messages that set no key themselves.
+/// Where the ordering key comes from for messages that do not set one.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// use primer::{Definition, KeyOf, Message};
-/// let of_unit = Definition { key: KeyOf::Property("unit".to_owned()), ..Definition::default() };
-/// let queue = node.create_queue("orders", of_unit)?;
+/// let by_unit = Definition { key: KeyOf::Property("unit".to_owned()), ..Definition::default() };
+/// let queue = node.create_queue("orders", by_unit)?;
 /// queue.push(Message::new("stop").header("unit", "pump-7")).await?;
-/// let order = queue.consume(1)?.next().await.expect("it is there");
+/// let order = queue.consume(1)?.next().await.expect("node is running");
 /// assert_eq!(order.key(), Some(&b"pump-7"[..]));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
@@ -110,14 +110,14 @@ pub enum Durability {
 #[serde(try_from = "String", into = "String")]
 #[non_exhaustive]
 pub enum KeyOf {
-    /// No key.
+    /// Messages have no key by default.
     #[default]
     Nothing,
-    /// The topic.
+    /// The message's topic.
     Topic,
-    /// The client identifier of the publisher, or the name of a [`Publisher`](crate::Publisher).
+    /// The publisher's client ID, or the name of a [`Publisher`](crate::Publisher).
     Publisher,
-    /// The header (user property) with this name.
+    /// The value of the header (MQTT user property) with this name.
     Property(String),
 }
 
@@ -130,7 +130,7 @@ impl TryFrom<String> for KeyOf {
             ("topic", _) => Ok(Self::Topic),
             ("publisher", _) => Ok(Self::Publisher),
             (_, Some(name)) => Ok(Self::Property(name.to_owned())),
-            _ => Err(format!("`{text}` is no key: write nothing, topic, publisher or property:NAME")),
+            _ => Err(format!("key must be `nothing`, `topic`, `publisher` or `property:NAME`, got {text:?}")),
         }
     }
 }
@@ -146,7 +146,7 @@ impl From<KeyOf> for String {
     }
 }
 
-/// Settings for the MQTT consumers of one group of a queue or a log. A missing field is as for the whole queue or log.
+/// Per-group settings for the MQTT consumers of a queue or log. Unset fields are inherited from the queue or log.
 ///
 /// ```
 /// use primer::{Definition, GroupDefinition};
@@ -177,10 +177,11 @@ impl GroupDefinition {
     }
 }
 
-/// Settings of a queue. Each field has a default, and the same name in files, in JSON and on the command line.
+/// The configuration of a queue. Every field has a default, and has the same name in configuration files, in JSON and
+/// on the command line.
 ///
-/// There, a time is written as `"90s"` or `"7d"`, and a size as `"256M"`. The words `never`, `auto` and `unlimited`
-/// stand for `None`, or for the highest number of the type.
+/// In those formats, durations are written like `"90s"` or `"7d"`, and sizes like `"256M"`. The keywords `never`,
+/// `auto` and `unlimited` map to `None` or to the type's maximum value.
 ///
 /// ```
 /// use std::time::Duration;
@@ -198,64 +199,64 @@ impl GroupDefinition {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct Definition {
-    /// Topic filters. A message that is published to a matching topic is also pushed into the queue.
+    /// Topic filters to bind to the queue. Messages published to a matching topic are also added to the queue.
     pub bind: Vec<String>,
-    /// High watermark in messages. By default `unlimited`: the disk limit then bounds the queue, or the memory limit if
-    /// the queue is not on a disk.
+    /// Maximum number of messages (high watermark). Defaults to `unlimited`, in which case the disk limit applies, or
+    /// the memory limit for an in-memory queue.
     #[serde(serialize_with = "setting::write_count", deserialize_with = "setting::count_or_max")]
     pub max_messages: usize,
-    /// High watermark in bytes, including messages that are only on the disk. By default `unlimited`.
+    /// Maximum total size of the messages (high watermark), in memory and on disk. Defaults to `unlimited`.
     #[serde(serialize_with = "setting::write_size", deserialize_with = "setting::size")]
     pub max_bytes: u64,
-    /// Policy above either watermark: `reject` new messages, `drop_oldest`, or move the oldest to the dead letters with
-    /// `dead_letter`. `auto` rejects a push, and drops the oldest for a message from a binding or a rule on topics.
+    /// What to do when the queue is full: `reject` new messages, `drop_oldest`, or `dead_letter` the oldest. `auto`
+    /// rejects direct pushes, and drops the oldest for messages that come from a binding or a topic rule.
     pub overflow: Full,
-    /// Time after which a message expires, or `never`. A message can set a shorter time.
+    /// How long a message is kept before it expires, or `never`. Individual messages can set a shorter TTL.
     #[serde(with = "setting::time_or_never")]
     pub ttl: Option<Duration>,
-    /// Time for which a consumer may work on a message before another consumer gets it. It begins when the consumer has
-    /// settled all earlier messages. `auto` is as long as the connection over MQTT, and otherwise a minute.
+    /// How long a consumer may hold a message before it is redelivered. The lease starts once the consumer has settled
+    /// all earlier messages. `auto` means until the connection closes for MQTT consumers, and one minute otherwise.
     #[serde(with = "setting::time_or_auto")]
     pub lease: Option<Duration>,
-    /// Number of failed deliveries to one group after which a message goes to the dead letters; 0 for no limit.
+    /// Maximum delivery attempts per group before a message moves to the dead-letter queue. 0 means unlimited.
     pub max_deliveries: u32,
-    /// Delay before a failed message is delivered again. `auto` is none at first, and then doubles from a second to ten
-    /// minutes.
+    /// Delay before a failed message is redelivered. `auto` retries immediately at first, then backs off exponentially
+    /// from one second to ten minutes.
     #[serde(with = "setting::time_or_auto")]
     pub retry_delay: Option<Duration>,
-    /// Number of unacknowledged messages at each MQTT consumer. By default `auto`: about a second of its work, or one
-    /// message with `explicit_ack`.
+    /// Maximum number of unacknowledged messages per MQTT consumer. Defaults to `auto`: about one second's worth of
+    /// messages, or one message with `explicit_ack`.
     #[serde(deserialize_with = "setting::count_or_auto")]
     pub prefetch: Option<u32>,
-    /// MQTT consumers answer `ack`, `nack`, `reject` or `extend` with a publish, and PUBACK only means "received".
+    /// Require MQTT consumers to publish `ack`, `nack`, `reject` or `extend`. PUBACK then only confirms receipt.
     pub explicit_ack: bool,
-    /// Other values of `prefetch` and `explicit_ack` for some consumer groups, by name.
+    /// Per-group overrides of `prefetch` and `explicit_ack`, keyed by group name.
     pub groups: BTreeMap<String, GroupDefinition>,
-    /// Time after which a group without consumers is removed with the messages that only it needed, or `never`. The
-    /// messages of the last group stay for the next one.
+    /// How long a group may have no consumers before it is removed, or `never`. Its pending messages are deleted too,
+    /// unless another group needs them or no other group exists.
     #[serde(with = "setting::time_or_never")]
     pub group_expiry: Option<Duration>,
-    /// Time for which the queue remembers the identifiers of messages, to detect duplicates.
+    /// How long message IDs are kept for duplicate detection.
     #[serde(with = "setting::time")]
     pub dedupe_window: Duration,
-    /// Priority of messages that set none, 0 to 9.
+    /// Default message priority, from 0 to 9.
     pub priority: u8,
-    /// New groups get each message at most once, and not at least once.
+    /// Use at-most-once instead of at-least-once delivery for new groups.
     pub at_most_once: bool,
-    /// New groups get the messages of each key in order, at one consumer.
+    /// For new groups, deliver messages with the same key in order and to one consumer at a time.
     pub by_key: bool,
-    /// Key of messages that set none: `nothing`, `topic`, `publisher`, or `property:NAME` for a header.
+    /// Default ordering key: `nothing`, `topic`, `publisher`, or `property:NAME` to use a header.
     pub key: KeyOf,
-    /// Moment at which a message is accepted: with `batch` once it is on the disk, with `background` before that. With
-    /// `memory` it is never written.
+    /// When a message is acknowledged: `batch` waits until it is on disk, `background` does not wait, and `memory`
+    /// never writes it to disk.
     pub sync: Durability,
-    /// Each node of a cluster has a separate queue with this name, without copies.
+    /// Keep a separate, unreplicated queue with this name on each cluster node.
     pub local: bool,
-    /// Number of nodes that hold the queue, or `all`. By default as the cluster.
+    /// Number of nodes that store the queue, or `all`. Defaults to the cluster setting.
     pub copies: Option<Copies>,
-    /// Policy while too few nodes answer for the copies: `accept`, `wait` or `reject`. By default as the cluster.
+    /// What to do when too few replicas are reachable: `accept`, `wait` or `reject`. Defaults to the cluster setting.
     pub under_replicated: Option<UnderReplicated>,
-    /// Moment at which a copy counts: in `memory`, or with `batch` on the disk. By default as the cluster.
+    /// When a replica confirms a message: once in `memory`, or once on disk (`batch`). Defaults to the cluster setting.
     pub copy_sync: Option<CopySync>,
 }
 
@@ -288,25 +289,25 @@ impl Default for Definition {
     }
 }
 
-/// Error of an invalid definition, with the field and its allowed values.
+/// An error returned when a field of a definition is invalid.
 ///
 /// ```
-/// let wrong = primer::Definition { priority: 10, ..primer::Definition::default() };
-/// assert_eq!(wrong.check().unwrap_err().to_string(), "priority: priorities are 0 to 9");
+/// let invalid = primer::Definition { priority: 10, ..primer::Definition::default() };
+/// assert_eq!(invalid.check().unwrap_err().to_string(), "priority: must be between 0 and 9, got 10");
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {why}")]
 #[non_exhaustive]
 pub struct DefinitionError {
-    /// Name of the field in JSON and TOML.
+    /// The name of the field, as written in JSON and TOML.
     pub field: &'static str,
-    /// The rule that the field breaks.
+    /// Why the value is invalid.
     pub why: String,
 }
 
 impl Definition {
-    /// Returns the default definition of dead-letter queues: messages do not expire, the number of deliveries is not
-    /// limited, and the oldest messages may be evicted at the disk limit.
+    /// Returns the default definition for dead-letter queues. Messages never expire, deliveries are unlimited, and the
+    /// oldest messages may be evicted when the disk limit is reached.
     #[must_use]
     pub fn dead_letters() -> Self {
         Self { overflow: Full::DropOldest, max_deliveries: 0, ..Self::default() }
@@ -324,64 +325,63 @@ impl Definition {
         (self.max_bytes < u64::MAX).then_some(self.max_bytes)
     }
 
-    /// Checks that all fields are valid.
+    /// Validates the definition.
     ///
     /// # Errors
-    /// Fails if a field is out of its range.
+    /// Returns an error if a field is out of range.
     pub fn check(&self) -> Result<(), DefinitionError> {
         let wrong = |field, why: &str| Err(DefinitionError { field, why: why.to_owned() });
         if self.max_messages == 0 {
-            return wrong("max_messages", "a queue holds at least one message");
+            return wrong("max_messages", "must be at least 1");
         }
         if self.max_bytes == 0 {
-            return wrong("max_bytes", "a queue holds at least one byte");
+            return wrong("max_bytes", "must be at least 1 byte");
         }
         if self.priority > PRIORITY_MAX {
-            return wrong("priority", "priorities are 0 to 9");
+            return wrong("priority", &format!("must be between 0 and {PRIORITY_MAX}, got {}", self.priority));
         }
         if self.lease.is_some_and(|lease| millis(lease) == 0) {
-            return wrong("lease", "a lease has at least one millisecond");
+            return wrong("lease", "must be at least 1ms");
         }
         if self.ttl.is_some_and(|ttl| millis(ttl) == 0) {
-            return wrong("ttl", "a message lives at least one millisecond");
+            return wrong("ttl", "must be at least 1ms");
         }
         if self.group_expiry.is_some_and(|time| millis(time) == 0) {
-            return wrong("group_expiry", "a group without a consumer stays at least one millisecond");
+            return wrong("group_expiry", "must be at least 1ms");
         }
         if self.at_most_once && self.max_deliveries == 1 {
-            return wrong("max_deliveries", "with at_most_once nothing is delivered twice: leave it out");
+            return wrong("max_deliveries", "must not be 1 with `at_most_once`, which never redelivers messages");
         }
         if self.prefetch == Some(0) {
-            return wrong("prefetch", "a consumer holds at least one message");
+            return wrong("prefetch", "must be at least 1");
         }
         if self.groups.len() > GROUPS_MAX {
-            return wrong("groups", &format!("there are at most {GROUPS_MAX} groups"));
+            return wrong("groups", &format!("must have at most {GROUPS_MAX} entries, got {}", self.groups.len()));
         }
         for (group, settings) in &self.groups {
             if let Err(error) = name::check_group(group) {
-                return wrong("groups", &format!("{group:?} is no name of a group: {error}"));
+                return wrong("groups", &format!("invalid group name {group:?}: {error}"));
             }
             if settings.prefetch == Some(0) {
-                return wrong(
-                    "groups",
-                    &format!("the prefetch of {group:?} is 0: a consumer holds at least one message"),
-                );
+                return wrong("groups", &format!("`prefetch` for group {group:?} must be at least 1"));
             }
         }
         if self.copies == Some(Copies::Nodes(0)) {
-            return wrong("copies", "the number includes the publisher's node, and is at least 1");
+            return wrong("copies", "must be at least 1 (the publisher's node counts as a copy)");
         }
         if self.local && self.copies.is_some_and(|copies| copies != Copies::Nodes(1)) {
-            return wrong("copies", "a local queue has no copies: leave out `copies` or `local`");
+            return wrong("copies", "must be 1 or unset for a `local` queue");
         }
         for filter in &self.bind {
             if let Err(error) = topic::check_filter(filter) {
-                return wrong("bind", &format!("{filter:?} is no topic filter: {error}"));
+                return wrong("bind", &format!("invalid topic filter {filter:?}: {error}"));
             }
             if !is_bindable(filter) {
                 return wrong(
                     "bind",
-                    &format!("{filter:?}: of the topics with $, only {SYS}, {DEVICE} and {SHADOW} can be bound"),
+                    &format!(
+                        "cannot bind {filter:?}: filters that start with '$' must be under {SYS}, {DEVICE} or {SHADOW}"
+                    ),
                 );
             }
         }
@@ -422,7 +422,7 @@ impl Definition {
         }
     }
 
-    /// Returns the options of groups that set none.
+    /// Returns the default options for the queue's consumer groups.
     #[must_use]
     pub const fn group(&self) -> GroupOptions {
         GroupOptions {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use documented::DocumentedFields;
 use primer_core::{quantity, renamed_settings};
+use primer_diagnostic::Diagnostic;
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{DeserializeOwned, Error},
@@ -37,14 +38,15 @@ pub trait Settings: Default + Serialize + DeserializeOwned + DocumentedFields {
     /// Checks the name of a setting and the syntax of its value.
     ///
     /// # Errors
-    /// Returns a sentence with the right names or values.
-    fn check_setting(name: &str, value: &Value) -> Result<(), String> {
+    /// The setting is unknown, or its value is invalid. The message does not repeat the name.
+    fn check_setting(name: &str, value: &Value) -> Result<(), Diagnostic> {
         if Self::FIELD_NAMES.contains(&name) {
-            return Self::deserialize(json!({ name: value })).map(drop).map_err(|error| error.to_string());
+            return Self::deserialize(json!({ name: value })).map(drop).map_err(|error| error.to_string().into());
         }
         Err(match renamed_settings::setting(name) {
-            Some(new) => format!("this setting is now called `{new}`"),
-            None => format!("there is no such setting; there are {}", Self::FIELD_NAMES.join(", ")),
+            Some(new) => format!("setting was renamed to `{new}`").into(),
+            None => Diagnostic::new("unknown setting")
+                .with_hint(format!("valid settings: {}", Self::FIELD_NAMES.join(", "))),
         })
     }
 }
@@ -73,7 +75,7 @@ fn write_time<S: Serializer>(time: Option<Duration>, none: &str, to: S) -> Resul
 }
 
 fn count<T: std::str::FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("`{text}` is not a count; examples: 1, 5000"))
+    text.parse().map_err(|_| format!("invalid number {text:?}: expected a non-negative integer"))
 }
 
 /// Reads a size, or `unlimited` as the highest one.

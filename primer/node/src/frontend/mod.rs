@@ -55,7 +55,8 @@ pub use primer_mesh::link::endpoint::content::QUEUE_DEFINITIONS;
 /// Returns the error of the command, or [`ErrorCode::NotFound`] if the node has no handler for it.
 pub async fn call<C: Command>(node: &Node, request: C, room: usize) -> Result<C::Answer, CommandError> {
     let answer = call_with_json(node, C::HANDLER, C::NAME, write_json(&request)?, room).await?;
-    serde_json::from_value(answer).map_err(|error| CommandError::unavailable(format!("cannot read JSON: {error}")))
+    serde_json::from_value(answer)
+        .map_err(|error| CommandError::unavailable(format!("failed to parse command response: {error}")))
 }
 
 async fn call_with_json(
@@ -65,7 +66,7 @@ async fn call_with_json(
     request: Value,
     room: usize,
 ) -> Result<Value, CommandError> {
-    let missing = || CommandError::not_found(format!("this broker runs without {handler}"));
+    let missing = || CommandError::not_found(format!("{handler} commands are not enabled on this broker"));
     let commands = node.backend().commands(handler).ok_or_else(missing)?;
     let fields = if let Value::Object(fields) = request { fields } else { Map::new() };
     commands.carry_out(command, fields, CommandContext { caller: None, room }).await

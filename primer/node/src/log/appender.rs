@@ -380,11 +380,11 @@ impl Appender {
         let Some(first) = first.filter(|_| now_ms >= self.warn_at_ms.load(Ordering::Relaxed)) else { return };
         self.warn_at_ms.store(now_ms + DUPLICATE_WARNING_MS, Ordering::Relaxed);
         tracing::warn!(
-            "The log {:?} has dropped the number {} of the producer {:?} as a repetition. If the producer counts from \
-             the start again, it has to send a new `primer-epoch`",
-            self.log,
-            first.sequence,
-            first.producer.replace(char::is_control, " "),
+            log = &*self.log,
+            producer = first.producer.replace(char::is_control, " "),
+            sequence = first.sequence,
+            hint = "a producer that restarts its sequence numbers must send a new `primer-epoch`",
+            "dropped duplicate log record"
         );
     }
 

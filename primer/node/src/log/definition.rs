@@ -10,76 +10,74 @@ use serde::{Deserialize, Serialize};
 use super::{error::LogError, limits::NAME_BYTES_MAX};
 use crate::definition::{Definition, DefinitionError, Durability, GroupDefinition, KeyOf, setting};
 
-/// Path of a record to the replicas. Both are equally safe.
+/// How records are sent to a log's replicas. Both modes give the same durability.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Replication {
-    /// From each replica to the next.
+    /// Each replica forwards records to the next one.
     #[default]
     Chain,
-    /// From the head to all replicas: fewer hops, and more traffic at the head.
+    /// The head sends records to all replicas directly. This takes fewer hops but more bandwidth at the head.
     Parallel,
 }
 
-/// Policy for publishes to bound topics while the log is out of reach.
+/// What happens to messages published to bound topics while the log is unavailable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum WhenBlocked {
-    /// The node keeps the publish in its outbox, and appends it later.
+    /// The node holds the message in its outbox and appends it later.
     #[default]
     Queue,
-    /// The publish is refused.
+    /// The message is rejected.
     Reject,
 }
 
-/// Settings of a log. The first limit of the retention that is reached counts.
+/// The configuration of a log. Records are removed as soon as any retention limit is reached.
 ///
-/// Its values are written like those of a [`Definition`].
+/// Values use the same syntax as in a [`Definition`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, DocumentedFields)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogDefinition {
-    /// Topic filters. A message that is published to a matching topic is appended.
+    /// Topic filters to bind to the log. Messages published to a matching topic are appended to the log.
     pub bind: Vec<String>,
-    /// Age at which records are removed, or `never`.
+    /// How long records are kept before they expire, or `never`.
     #[serde(with = "setting::time_or_never")]
     pub max_age: Option<Duration>,
-    /// Maximum size of the compressed files, at least 4K.
+    /// Maximum total size of the log's compressed files. Must be at least 4K.
     #[serde(deserialize_with = "setting::size")]
     pub max_bytes: u64,
-    /// Number of records that are kept. By default `unlimited`.
+    /// Maximum number of records to keep. Defaults to `unlimited`.
     #[serde(deserialize_with = "setting::optional_count")]
     pub max_messages: Option<u64>,
-    /// Number of replicas, 1 to 5, as far as there are nodes.
+    /// Number of replicas, from 1 to 5. Limited by the number of nodes.
     pub copies: u32,
-    /// Path of a record to the replicas: along the `chain`, or `parallel` from its head.
+    /// How records are replicated: from one replica to the next (`chain`), or from the head to all others (`parallel`).
     pub replication: Replication,
-    /// Moment at which a node without a cluster accepts a record: with `batch` once it is on the disk, with
-    /// `background` before that.
+    /// When a standalone node acknowledges a record: `batch` waits until it is on disk, `background` does not wait.
     pub sync: Durability,
-    /// Policy for bound publishes while the log is out of reach: `queue` them at the node, or `reject` them.
+    /// What to do with messages on bound topics while the log is unavailable: `queue` them locally, or `reject` them.
     pub when_blocked: WhenBlocked,
-    /// Key of records that set none: `nothing`, `topic`, `publisher`, or `property:NAME` for a header.
+    /// Default ordering key: `nothing`, `topic`, `publisher`, or `property:NAME` to use a header.
     pub key: KeyOf,
-    /// New groups get the records of each key in order, at one consumer.
+    /// For new groups, deliver records with the same key in order and to one consumer at a time.
     pub by_key: bool,
-    /// New groups get each record at most once, and not at least once.
+    /// Use at-most-once instead of at-least-once delivery for new groups.
     pub at_most_once: bool,
-    /// Number of failed deliveries to one group after which a record goes to the queue `$dead/$log/NAME`; 0 for no
-    /// limit.
+    /// Maximum delivery attempts per group before a record moves to the queue `$dead/$log/NAME`. 0 means unlimited.
     pub max_deliveries: u32,
-    /// Time for which a consumer may work on a record before another consumer gets it. `auto` is as long as the
-    /// consumer exists, and a minute over HTTP.
+    /// How long a consumer may hold a record before it is redelivered. `auto` means until the consumer closes, or one
+    /// minute over HTTP.
     #[serde(with = "setting::time_or_auto")]
     pub lease: Option<Duration>,
-    /// Number of unacknowledged records at each MQTT consumer. By default `auto`: about a second of its work, or one
-    /// record with `explicit_ack`.
+    /// Maximum number of unacknowledged records per MQTT consumer. Defaults to `auto`: about one second's worth of
+    /// records, or one record with `explicit_ack`.
     #[serde(deserialize_with = "setting::count_or_auto")]
     pub prefetch: Option<u32>,
-    /// MQTT consumers answer `ack`, `nack`, `reject` or `extend` with a publish, and PUBACK only means "received".
+    /// Require MQTT consumers to publish `ack`, `nack`, `reject` or `extend`. PUBACK then only confirms receipt.
     pub explicit_ack: bool,
-    /// Other values of `prefetch` and `explicit_ack` for some consumer groups, by name.
+    /// Per-group overrides of `prefetch` and `explicit_ack`, keyed by group name.
     pub groups: BTreeMap<String, GroupDefinition>,
 }
 
@@ -107,32 +105,40 @@ impl Default for LogDefinition {
 }
 
 impl LogDefinition {
-    /// Sets the age at which records are removed.
+    /// Sets the age after which records are removed.
     #[must_use]
     pub const fn max_age(mut self, age: Duration) -> Self {
         self.max_age = Some(age);
         self
     }
 
-    /// Checks the definition, and the name of its log.
+    /// Validates the definition and the log name.
     ///
     /// # Errors
-    /// Names the first field that is invalid.
+    /// Returns an error for the first invalid field.
     pub fn check(&self, name: &str) -> Result<(), DefinitionError> {
         name::check(name).map_err(|why| DefinitionError { field: "name", why: why.to_string() })?;
         let faults = [
             (
                 name.starts_with('$') || name.len() > NAME_BYTES_MAX,
                 "name",
-                "a name has at most 200 bytes, and does not begin with $",
+                "must be at most 200 bytes long and must not start with '$'",
             ),
-            (name.split('/').skip(1).any(|level| level == "from"), "name", "`/from` is reserved for subscriptions"),
-            (self.max_age.is_some_and(|age| age.as_millis() == 0), "max_age", "records stay at least one millisecond"),
-            (self.max_bytes < 4_096, "max_bytes", "a log holds at least 4 KiB"),
-            (self.max_messages == Some(0), "max_messages", "a log holds at least one record"),
-            (!(1..=5).contains(&self.copies), "copies", "a log has 1 to 5 copies"),
-            (self.sync == Durability::Memory, "sync", "a log has `batch` or `background`"),
-            (self.bind.iter().any(|filter| filter.split('/').count() > 100), "bind", "a filter has at most 100 levels"),
+            (
+                name.split('/').skip(1).any(|level| level == "from"),
+                "name",
+                "must not contain the reserved level `/from`",
+            ),
+            (self.max_age.is_some_and(|age| age.as_millis() == 0), "max_age", "must be at least 1ms"),
+            (self.max_bytes < 4_096, "max_bytes", "must be at least 4 KiB"),
+            (self.max_messages == Some(0), "max_messages", "must be at least 1"),
+            (!(1..=5).contains(&self.copies), "copies", "must be between 1 and 5"),
+            (self.sync == Durability::Memory, "sync", "must be `batch` or `background` for a log"),
+            (
+                self.bind.iter().any(|filter| filter.split('/').count() > 100),
+                "bind",
+                "filters must have at most 100 levels",
+            ),
         ];
         match faults.into_iter().find(|(is_so, ..)| *is_so) {
             Some((_, field, why)) => Err(DefinitionError { field, why: why.to_owned() }),

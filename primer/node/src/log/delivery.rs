@@ -15,13 +15,15 @@ use crate::{
     queue::{LeaseOver, REASON_BYTES_MAX},
 };
 
-/// Record for a consumer. A delivery that is dropped has failed, and is delivered again. If the delivery is one of a
-/// batch, another record may be to blame, and the record comes again alone.
+/// A record delivered to a consumer.
 ///
-/// The methods are those of a queue's [`Delivery`](crate::Delivery), but return no [`Settled`](crate::Settled): the
-/// log stores the position of the group within a second, and tells no consumer when.
+/// Dropping a delivery counts as a failed attempt, and the record is redelivered. If it was part of a batch, another
+/// record may have caused the failure, so it is redelivered on its own.
+///
+/// The methods mirror those of a queue's [`Delivery`](crate::Delivery), but do not return a
+/// [`Settled`](crate::Settled). The log commits the group's position within a second, without notifying consumers.
 #[derive(Debug)]
-#[must_use = "a delivery that is dropped is delivered again"]
+#[must_use = "dropping a delivery causes it to be redelivered"]
 pub struct LogDelivery {
     record: Record,
     skipped: u64,
@@ -77,82 +79,82 @@ impl LogDelivery {
         self.lease.if_dropped = Some(if is_in_batch { Verdict::Abandon } else { Verdict::Nack { delay_ms: None } });
     }
 
-    /// Acknowledges the record. The log commits that within a second.
+    /// Acknowledges the record. The acknowledgment is committed within a second.
     ///
     /// # Errors
-    /// Fails if this node knows that the lease is over: the group or the log is gone, or the node has stopped. Only the
-    /// head of the log knows of a lease whose time is up.
+    /// Returns an error if this node knows that the lease has ended, because the group or log was deleted or the node
+    /// has shut down. Only the head of the log can detect that a lease has timed out.
     pub fn ack(mut self) -> Result<(), LeaseOver> {
         self.lease.end(Verdict::Ack, None)
     }
 
-    /// Returns the record to the group, which delivers it again after a delay. The attempt counts as failed.
+    /// Returns the record to the group for redelivery after `delay`. This counts as a failed attempt.
     ///
     /// # Errors
-    /// Fails as [`ack`](Self::ack) does.
+    /// Returns the same errors as [`ack`](Self::ack).
     pub fn nack(mut self, delay: Duration) -> Result<(), LeaseOver> {
         self.lease.end(Verdict::Nack { delay_ms: Some(millis(delay)) }, None)
     }
 
-    /// Moves the record to the queue `$dead/$log/NAME`, with a reason for the people who inspect it.
+    /// Moves the record to the dead-letter queue `$dead/$log/NAME`, recording `why` as the reason.
     ///
     /// # Errors
-    /// Fails as [`ack`](Self::ack) does.
+    /// Returns the same errors as [`ack`](Self::ack).
     pub fn reject(mut self, why: impl std::fmt::Display) -> Result<(), LeaseOver> {
         self.lease.end(Verdict::Reject, Some(&why.to_string()))
     }
 
-    /// Returns the record to the group unhandled. This delivery does not count as an attempt.
+    /// Returns the record to the group without counting a delivery attempt.
     ///
     /// # Errors
-    /// Fails as [`ack`](Self::ack) does.
+    /// Returns the same errors as [`ack`](Self::ack).
     pub fn release(mut self) -> Result<(), LeaseOver> {
         self.lease.end(Verdict::Release, None)
     }
 
-    /// Leaves the record to the other consumers of the group, because this one may not read it.
+    /// Passes the record on to the group's other consumers. Use this if the consumer is not allowed to read it.
     ///
     /// # Errors
-    /// Fails as [`ack`](Self::ack) does.
+    /// Returns the same errors as [`ack`](Self::ack).
     pub fn decline(mut self) -> Result<(), LeaseOver> {
         self.lease.if_dropped = None;
         let verdict = query::Verdict { is_declined: true, ..self.lease.verdict(VerdictKind::Release, None) };
         self.lease.verdicts.send(Some(verdict))
     }
 
-    /// Extends the lease, which then ends `lease` from now. Has no effect in a log without leases.
+    /// Resets the lease to expire `lease` from now. Has no effect if the log does not use leases.
     ///
     /// # Errors
-    /// Fails as [`ack`](Self::ack) does.
+    /// Returns the same errors as [`ack`](Self::ack).
     pub fn extend(&self, lease: Duration) -> Result<(), LeaseOver> {
         self.lease.extend(Some(lease))
     }
 
-    /// Returns the number of this attempt: 1, plus the number of times that the record has failed in this group.
+    /// Returns the attempt number. It starts at 1 and increases each time the record fails in this group.
     #[must_use]
     pub const fn attempt(&self) -> u32 {
         self.lease.attempts.number()
     }
 
-    /// Returns true if a consumer of the group may have seen the record before, and may even have handled it.
+    /// Returns `true` if a consumer in this group may already have received, or even processed, the record.
     #[must_use]
     pub const fn is_redelivered(&self) -> bool {
         self.is_doubtful || self.lease.attempts.is_redelivery()
     }
 
-    /// Returns true if another node may have delivered the record, whatever [`attempt`](Self::attempt) says.
+    /// Returns `true` if another node may have delivered the record, regardless of [`attempt`](Self::attempt).
     #[must_use]
     pub const fn is_doubtful(&self) -> bool {
         self.is_doubtful
     }
 
-    /// Returns the number of records before this one that retention has removed before the group got them.
+    /// Returns the number of preceding records that retention removed before the group could receive them.
     #[must_use]
     pub const fn skipped(&self) -> u64 {
         self.skipped
     }
 
-    /// Returns the record itself, which can be kept after the delivery is settled.
+    /// Returns the underlying record, which can be cloned and kept after the delivery is settled.
     #[must_use]
     pub const fn record(&self) -> &Record {
         &self.record

@@ -116,7 +116,7 @@ async fn create_after_outage(logs: Arc<Logs>, log: Arc<SharedLog>, group: String
         match logs.create_provisional_group(&log, &group, &first).await {
             Ok(()) => return,
             Err(LogError::Blocked) => {}
-            Err(error) => return tracing::warn!("The log {name:?} does not keep the new group {group:?}: {error}"),
+            Err(error) => return tracing::warn!(log = ?name, ?group, %error, "failed to save new consumer group"),
         }
     }
 }
@@ -197,7 +197,12 @@ impl GroupTask {
     fn offer(&mut self, fetched: Fetched) {
         if let Err(skipped @ LogError::Skipped { next, missing, .. }) = &fetched {
             let group = self.machine.group();
-            tracing::warn!("The group {group:?} of the log {:?} is too far behind: {skipped}", self.log.name());
+            tracing::warn!(
+                log = ?self.log.name(),
+                ?group,
+                error = %skipped,
+                "consumer group fell too far behind; skipping missing records"
+            );
             self.machine.skip(*next, *missing);
         }
         let definition = self.log.definition();
@@ -283,9 +288,13 @@ impl GroupTask {
         let (reason, why) = match cause {
             DeadRecordReason::Rejected(why) => (REASONS[0], why.clone()),
             DeadRecordReason::Deliveries => (REASONS[1], None),
-            DeadRecordReason::Declined => {
-                (REASONS[0], Some("no consumer of the group may read the topic: give the group a filter".to_owned()))
-            }
+            DeadRecordReason::Declined => (
+                REASONS[0],
+                Some(
+                    "no consumer in the group is authorized to read the topic (hint: add a topic filter to the group)"
+                        .to_owned(),
+                ),
+            ),
         };
         let letter = DeadLetter {
             queue: format!("{LOG}{}", self.log.name()).into(),

@@ -69,7 +69,9 @@ impl Driver {
                 log.state.lock().restore(replica.checkpoint.committed, &replica.batches);
             } else if !hard_state.voter.decided.voters.is_empty() {
                 tracing::warn!(
-                    "The files log-{id:016x}-*.log belong to no known log. Delete them if they are not needed"
+                    files = format!("log-{id:016x}-*.log"),
+                    hint = "delete the files if they are no longer needed",
+                    "found files that belong to no known log"
                 );
             }
         }
@@ -195,8 +197,8 @@ impl Driver {
         let is_current = self.logs.reach.borrow().is_whole && !self.incarnations.identity.must_reconcile;
         if is_current && self.machine.must_promote() {
             tracing::warn!(
-                "The disks of most voters about logs are gone, and this node takes the vote. Records that only those \
-                 disks had are missing, unless one of them returns"
+                hint = "records stored only on the lost disks are missing unless one of those disks is restored",
+                "a majority of log voters lost their disks; promoting this node to voter"
             );
             self.machine.promote(now_ms, self.logs.clock.cluster_time());
         }
@@ -221,9 +223,8 @@ impl Driver {
             let unnamed = || Layout { name: format!("recovered-{id:016x}"), copies: 1, ..Layout::default() };
             let layout = Layout { id: *id, ..log.label().unwrap_or_else(unnamed) };
             tracing::warn!(
-                "The store knows nothing of the log {:?}, which continues from its files. Its groups are gone, and so \
-                 are the records that had not moved to the files yet",
-                layout.name
+                log = ?layout.name,
+                "recovered log from its files; consumer groups and records not yet flushed to the files were lost"
             );
             self.machine.adopt_records(layout, &held);
         }
@@ -235,9 +236,7 @@ impl Driver {
     }
 
     fn begin_incarnation(&mut self) {
-        tracing::warn!(
-            "The data directory lacks records of logs that it has had. It counts as a new disk, and is filled again"
-        );
+        tracing::warn!("data directory is missing previously stored log records; resyncing as a new replica");
         self.incarnations.renew(random());
         self.machine.begin_incarnation(self.incarnations.own.incarnation, self.incarnations.own.start);
         self.machine.doubt_directory(self.incarnations.own.start);
@@ -348,7 +347,11 @@ impl Driver {
                 outbox::delete(host, &log.name());
             }
             if let Err(error) = log.with_files(|_| Ok(())).await {
-                tracing::warn!("Cannot delete the files log-{:016x}-*.log of a removed log: {error}", log.id);
+                tracing::warn!(
+                    files = format!("log-{:016x}-*.log", log.id),
+                    %error,
+                    "failed to remove files of deleted log"
+                );
             }
         }
     }
@@ -405,10 +408,10 @@ impl Driver {
             if state.layout.epoch > 0 && layout.epoch > state.layout.epoch && layout.head() == reach.own {
                 let names: Vec<_> = layout.chain.iter().map(|incarnation| reach.name_of(*incarnation)).collect();
                 tracing::info!(
-                    "The log {:?} continues at offset {} on {}",
-                    layout.name,
-                    replica.committed().offset,
-                    names.join(", ")
+                    log = ?layout.name,
+                    offset = replica.committed().offset,
+                    replicas = names.join(", "),
+                    "log resumed on new replica set"
                 );
             }
             if state.layout != *layout {

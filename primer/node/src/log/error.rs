@@ -4,60 +4,77 @@ use primer_core::commit::Refused;
 
 use crate::{definition::DefinitionError, message::MessageError};
 
-/// Error of an operation on a log. Nothing has changed, unless the variant says otherwise.
+/// An error returned by a log operation. Nothing has changed unless the variant says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogError {
-    /// A name or a definition is invalid.
+    /// The name or definition is invalid.
     #[error(transparent)]
     Definition(#[from] DefinitionError),
     /// The message is invalid.
     #[error(transparent)]
     Message(#[from] MessageError),
     /// The log does not exist.
-    #[error("there is no log {0:?}")]
+    #[error("log {0:?} not found")]
     Unknown(String),
     /// The group does not exist.
-    #[error("there is no group {0:?} in this log")]
+    #[error("consumer group {0:?} not found")]
     UnknownGroup(String),
-    /// The log exists with another definition.
-    #[error("the log {0:?} exists with another definition: update it, or choose another name")]
+    /// The log already exists with a different definition.
+    #[error("log {0:?} already exists with a different definition")]
     Exists(String),
-    /// There are too many logs, or the log has too many groups.
-    #[error("there is no room for more {0}: remove one")]
+    /// The maximum number of logs, or of groups in this log, has been reached.
+    #[error("maximum number of {0} reached")]
     TooMany(&'static str),
-    /// Replicas, voters or the disk do not answer. The change may still be made.
-    #[error(
-        "the log is out of reach, because replicas, voters or the disk do not answer: check the nodes and try again"
-    )]
+    /// Replicas, voters or the disk are not responding. The change may still be applied.
+    #[error("log is unavailable: replicas, voters or the disk are not responding")]
     Blocked,
-    /// The operation accepts a loss, and there is no need to.
-    #[error("nothing is lost: {0}")]
+    /// The operation would accept data loss, but is not needed to recover the log.
+    #[error("forced recovery is not needed: {0}")]
     NotLost(&'static str),
-    /// An offset is beyond the end of the log.
-    #[error("the log ends at the offset {0}: give no higher one, and write a date as 2026-12-01")]
+    /// The offset is past the end of the log.
+    #[error("offset is past the end of the log (next offset is {0})")]
     BeyondEnd(u64),
-    /// [`Start::Last`](super::Start::Last) was given where one offset is needed.
-    #[error(
-        "`last` stands for one record of each topic, and is no position in the log: give `latest`, an offset or a time"
-    )]
+    /// [`Start::Last`](super::Start::Last) was passed where a single offset is required.
+    #[error("`last` selects one record per topic and cannot be used as a position")]
     NoOffset,
-    /// The last records of all topics do not fit into the memory for their index.
-    #[error("the log has too many topics to find the last record of each: give a topic filter that matches fewer")]
+    /// The log has too many topics to index the last record of each in memory.
+    #[error("too many topics to look up the last record of each")]
     TooManyTopics,
     /// The record was not acknowledged.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// Retention or damage has removed records. The reader continues at `next`. A
-    /// [provisional](super::Log::provisional) read up to an end also skips the records whose nodes have been silent for
-    /// half a minute.
-    #[error("{missing} records between the offsets {wanted} and {next} are gone")]
+    /// Records were removed by retention or lost to corruption. The reader resumes at `next`. A bounded
+    /// [provisional](super::Log::provisional) read also skips records held by nodes that have not responded for 30
+    /// seconds.
+    #[error("{missing} records between offsets {wanted} and {next} are no longer available")]
     Skipped {
-        /// Offset of the reader.
+        /// The offset that the reader expected.
         wanted: u64,
-        /// Offset of the next record that exists.
+        /// The offset of the next available record.
         next: u64,
-        /// Number of records between the two, as far as it is known.
+        /// The number of records skipped, as far as is known.
         missing: u64,
     },
+}
+
+impl primer_diagnostic::Hint for LogError {
+    fn hint(&self) -> Option<String> {
+        let hint = match self {
+            Self::Exists(_) => "update the existing log, or choose another name",
+            Self::TooMany(what) => return Some(format!("remove {what} that are no longer needed")),
+            Self::Blocked => "check the nodes with `primer cluster status`, then try again",
+            Self::BeyondEnd(_) => "use a lower offset; if you meant a date, write it as 2026-12-01",
+            Self::NoOffset => "use `latest`, an offset or a timestamp",
+            Self::TooManyTopics => "use a narrower topic filter",
+            Self::Refused(refused) => return refused.hint(),
+            Self::Definition(_)
+            | Self::Message(_)
+            | Self::Unknown(_)
+            | Self::UnknownGroup(_)
+            | Self::NotLost(_)
+            | Self::Skipped { .. } => return None,
+        };
+        Some(hint.to_owned())
+    }
 }

@@ -36,10 +36,10 @@ use super::{
 };
 use crate::{clock::millis, cluster::Confirmation, definition::DefinitionError, queue::ConsumeOptions, system::random};
 
-/// Consumer group of a log: its consumers share one position, which the log keeps.
+/// A consumer group of a log. Its consumers share a single position, which is stored by the log.
 ///
-/// As with shared subscriptions (MQTT 5.0, 4.8.2), the same name with another [filter](super::Log::filtered) is another
-/// group. Otherwise one consumer would pass over the records of another.
+/// As with shared subscriptions (MQTT 5.0, 4.8.2), a group is identified by both its name and its
+/// [filter](super::Log::filtered). Otherwise, one consumer could skip records meant for another.
 #[derive(Debug, Clone)]
 pub struct LogGroup {
     pub(super) logs: Arc<Logs>,
@@ -52,7 +52,7 @@ pub struct LogGroup {
     pub(super) is_provisional: bool,
 }
 
-/// Stream of the records that a group assigns to one consumer. Works like a queue's [`Consumer`](crate::Consumer).
+/// A stream of the records that a group assigns to one consumer. Works like a queue's [`Consumer`](crate::Consumer).
 #[derive(Debug)]
 pub struct LogConsumer {
     deliveries: mpsc::Receiver<LogDelivery>,
@@ -77,32 +77,32 @@ struct Member {
 }
 
 impl LogGroup {
-    /// Sets the first record, in case the group is new. Default: [`Start::Earliest`].
+    /// Sets the starting position, used if the group does not exist yet. Defaults to [`Start::Earliest`].
     #[must_use]
     pub const fn from(mut self, start: Start) -> Self {
         self.start = start;
         self
     }
 
-    /// Sets mode and order, in case the group is new. Default: as in the definition of the log.
+    /// Sets the delivery mode and order, used if the group does not exist yet. Defaults to the log's definition.
     #[must_use]
     pub const fn options(mut self, options: GroupOptions) -> Self {
         self.options = Some(options);
         self
     }
 
-    /// Joins the group, which is created if needed. The consumer has at most `prefetch` unsettled deliveries.
+    /// Adds a consumer with up to `prefetch` unsettled deliveries at a time. Creates the group if necessary.
     ///
     /// # Errors
-    /// Fails if the name of the group is invalid, or if this node knows that the log has too many groups.
+    /// Returns an error if the group name is invalid, or if this node knows that the log has reached its group limit.
     pub fn consume(&self, prefetch: u32) -> Result<LogConsumer, LogError> {
         self.consume_with(ConsumeOptions::prefetch(prefetch))
     }
 
-    /// Joins the group with further options, of which a log takes `prefetch`, `is_adaptive` and `lease`.
+    /// Adds a consumer with the given options. Logs use only `prefetch`, `is_adaptive` and `lease`.
     ///
     /// # Errors
-    /// Fails as [`consume`](Self::consume) does.
+    /// Returns the same errors as [`consume`](Self::consume).
     pub fn consume_with(&self, options: ConsumeOptions) -> Result<LogConsumer, LogError> {
         self.check(options.tenant)?;
         let prefetch = options.prefetch.clamp(1, WINDOW_RECORDS_MAX as u32);
@@ -130,19 +130,19 @@ impl LogGroup {
                 }
                 Err(error) => error,
             };
-            tracing::info!("A consumer in the group {:?} of the log {:?} ends: {error}", own.group.name, own.group.log);
+            tracing::info!(log = ?own.group.log, group = ?own.group.name, %error, "closing log consumer");
             own.error.get_or_init(|| error);
         });
         Ok(LogConsumer { deliveries, member, verdicts, _task: OwnedTask(task) })
     }
 
-    /// Moves the position of the group, which is created if needed. Returns the new offset.
+    /// Moves the group to `start` and returns the new offset. Creates the group if necessary.
     ///
     /// # Errors
-    /// Fails if the log is shorter, is out of reach, or has too many groups.
+    /// Returns an error if `start` is past the end, or if the log is unavailable or has reached its group limit.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the change may still be made.
+    /// If the future is dropped, the change may still be applied.
     pub async fn reset(&self, start: Start) -> Result<u64, LogError> {
         self.check(TenantId::NOBODY)?;
         let log = self.logs.find(&self.log).await?;
@@ -153,13 +153,13 @@ impl LogGroup {
         self.logs.put(&log, Entry::of(self.entry_key(), &new), None).await.map(|_| new.next)
     }
 
-    /// Removes the group. The streams of its consumers end.
+    /// Deletes the group and ends its consumers' streams.
     ///
     /// # Errors
-    /// Fails if the group does not exist, or if the log is out of reach.
+    /// Returns an error if the group does not exist or the log is unavailable.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the change may still be made.
+    /// If the future is dropped, the change may still be applied.
     pub async fn remove(&self) -> Result<(), LogError> {
         let log = self.logs.find(&self.log).await?;
         self.progress(&log).await?.ok_or_else(|| LogError::UnknownGroup(self.name.clone()))?;
@@ -205,7 +205,7 @@ impl LogGroup {
             let Some(abandoned) = to_replace(&status, tenant)? else { return Ok(()) };
             let removal = Entry { key: format!("{GROUP}{}", abandoned.name), value: Bytes::new() };
             if self.logs.put(log, removal, Some(abandoned.progress.clone())).await? {
-                tracing::info!("The group {:?} of the log {:?} ends: it is not in use", abandoned.name, self.log);
+                tracing::info!(log = ?self.log, group = ?abandoned.name, "removed unused consumer group");
                 return Ok(());
             }
             // The group's last acknowledgements are being committed, so it may be in use after all.
@@ -398,19 +398,19 @@ impl Member {
 }
 
 impl LogConsumer {
-    /// Returns the next delivery; `None` when the node stops, or after an [`error`](Self::error).
+    /// Waits for the next delivery. Returns `None` when the node shuts down or after an [`error`](Self::error).
     ///
     /// # Cancel safety
-    /// This method is cancel safe: no record is lost if the future is dropped.
+    /// This method is cancel safe. No record is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<LogDelivery> {
         std::future::poll_fn(|cx| self.poll_next_delivery(cx)).await
     }
 
-    /// Waits for at least one record and returns all available ones, up to `messages_max`. Returns an empty list once
-    /// the stream has ended.
+    /// Waits for at least one record, then returns up to `messages_max` of those available. Returns an empty vector
+    /// once the stream has ended.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: no record is lost if the future is dropped.
+    /// This method is cancel safe. No record is lost if the future is dropped.
     pub async fn next_batch(&mut self, messages_max: usize) -> Vec<LogDelivery> {
         let mut batch = Vec::new();
         self.deliveries.recv_many(&mut batch, messages_max.max(1)).await;
@@ -421,14 +421,14 @@ impl LogConsumer {
         batch
     }
 
-    /// Returns the next delivery, if one has arrived.
+    /// Returns the next delivery without waiting, or `None` if there is none.
     pub fn try_next(&mut self) -> Option<LogDelivery> {
         let mut delivery = self.deliveries.try_recv().ok()?;
         delivery.hand_out(false);
         Some(delivery)
     }
 
-    /// Polls for the next delivery, as [`next`](Self::next) returns it.
+    /// Polls for the next delivery. See [`next`](Self::next).
     pub fn poll_next_delivery(&mut self, cx: &mut Context<'_>) -> Poll<Option<LogDelivery>> {
         let mut next = ready!(self.deliveries.poll_recv(cx));
         if let Some(delivery) = &mut next {
@@ -449,7 +449,7 @@ impl LogConsumer {
         log.is_some_and(|log| log.definition().of_group(&group.name).needs_explicit_ack())
     }
 
-    /// Returns the reason why the stream has ended: the log or the group is gone, or there are too many groups.
+    /// Returns the error that ended the stream, if any: the log or group was deleted, or there are too many groups.
     #[must_use]
     pub fn error(&self) -> Option<&LogError> {
         self.member.error.get()

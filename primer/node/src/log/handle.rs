@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{definition::DefinitionError, message::Message, services::Handle, store::Patience};
 
-/// A log: records in one order, which any number of readers can replay. Cheap to clone.
+/// A handle to a log, an ordered sequence of records that any number of readers can replay. Cheap to clone.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -48,14 +48,14 @@ pub struct Log {
 }
 
 impl Log {
-    /// Returns the name.
+    /// Returns the name of the log.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns a handle whose readers and groups get only the records whose topics match a filter. Wildcards also
-    /// match the topic `$log/NAME` of records that have no other.
+    /// Returns a handle whose readers and groups only see records with topics that match `filter`. Records without a
+    /// topic have the topic `$log/NAME`, which wildcards also match.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -75,51 +75,52 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// Fails if the filter is invalid.
+    /// Returns an error if the filter is invalid.
     pub fn filtered(&self, filter: &str) -> Result<Self, LogError> {
         topic::check_filter(filter).map_err(|error| DefinitionError {
             field: "topic",
-            why: format!("{filter:?} is no topic filter: {error}"),
+            why: format!("invalid topic filter {filter:?}: {error}"),
         })?;
         Ok(Self { filter: (filter != "#").then(|| filter.into()), ..self.clone() })
     }
 
-    /// Returns a handle whose readers and groups go on while the log is out of reach, if this node is a replica,
-    /// or was one.
+    /// Returns a handle whose readers and groups keep receiving records while the log is unavailable. This requires
+    /// that this node is, or was, a replica.
     ///
-    /// They then get the bound publishes that wait in the outbox of this node, as [provisional](Record::is_provisional)
-    /// records. These have no offset in the log yet. When the log has taken them, they are not delivered again, unless
-    /// this node has restarted or the reader has moved to another one. At-most-once groups wait for the log.
+    /// During an outage, messages from bound topics that are waiting in this node's outbox are delivered as
+    /// [provisional](Record::is_provisional) records, which have no offset in the log yet. They are not delivered again
+    /// once appended, unless this node restarts or the reader moves to another node. At-most-once groups wait until the
+    /// log is available.
     #[must_use]
     pub fn provisional(&self) -> Self {
         Self { is_provisional: true, ..self.clone() }
     }
 
-    /// Appends a message, and returns its offset once all replicas have it.
+    /// Appends a message and returns its offset once all replicas have stored it.
     ///
-    /// A message with the headers `primer-producer` and `primer-seq` is stored only if its number is higher than the
-    /// producer's last one. Otherwise the result is the offset of the producer's latest record. A producer that counts
-    /// from the start again sends a new text in the header `primer-epoch`.
+    /// If the message has the `primer-producer` and `primer-seq` headers, it is stored only if its sequence number is
+    /// higher than the producer's previous one. Otherwise, the offset of the producer's latest record is returned. To
+    /// restart its sequence, a producer sends a new value in the `primer-epoch` header.
     ///
     /// # Errors
-    /// Fails if the message is invalid or refused. If the log was out of reach or the disk has failed, the record may
-    /// still appear.
+    /// Returns an error if the message is invalid or refused. If the log was unavailable or the disk failed, the record
+    /// may still be appended.
     ///
     /// # Cancel safety
-    /// This method is not cancel safe: once the future has been polled, the record may appear even if the future is
-    /// dropped.
+    /// This method is not cancel safe. Once the future has been polled, the record may be appended even if the future
+    /// is dropped.
     pub async fn append(&self, message: impl Into<Message>) -> Result<u64, LogError> {
         Ok(self.begin(&message.into())?.offset().await?.0)
     }
 
-    /// Appends messages in order, and waits for all of them together. Returns one result for each message.
+    /// Appends messages in order and waits for all of them. Returns one result per message.
     ///
     /// # Errors
-    /// Each message fails as in [`append`](Self::append).
+    /// Each message can fail for the same reasons as in [`append`](Self::append).
     ///
     /// # Cancel safety
-    /// This method is not cancel safe: once the future has been polled, the records may appear even if the future is
-    /// dropped.
+    /// This method is not cancel safe. Once the future has been polled, the records may be appended even if the future
+    /// is dropped.
     pub async fn append_all(&self, messages: &[Message]) -> Vec<Result<u64, LogError>> {
         let mut offsets = Vec::with_capacity(messages.len());
         for begun in messages.iter().map(|message| self.begin(message)).collect::<Vec<_>>() {
@@ -128,48 +129,48 @@ impl Log {
         offsets
     }
 
-    /// Returns the offset of the next record, and proves it with a commit at all replicas.
+    /// Returns the offset of the next record, confirmed by a commit on all replicas.
     ///
     /// # Errors
-    /// Fails if the log is out of reach.
+    /// Returns an error if the log is unavailable.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future ends only the wait.
+    /// This method is cancel safe. Dropping the future only stops waiting.
     pub async fn sync(&self) -> Result<u64, LogError> {
         Ok(self.logs().appender(&self.name, false).send(self.logs(), Append::default(), None).await?.offset)
     }
 
-    /// Returns the offset that a start stands for now.
+    /// Resolves `start` to an offset.
     ///
     /// # Errors
-    /// Fails if no replica answers.
+    /// Returns an error if no replica is reachable.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: it changes nothing.
+    /// This method is cancel safe because it has no side effects.
     pub async fn offset_of(&self, start: Start) -> Result<u64, LogError> {
         self.logs().resolve(&*self.logs().find(&self.name).await?, start).await
     }
 
-    /// Reads from `start` to the present end of the log.
+    /// Returns a reader from `start` to the current end of the log.
     ///
     /// # Errors
-    /// Fails if no replica answers.
+    /// Returns an error if no replica is reachable.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: it changes nothing.
+    /// This method is cancel safe because it has no side effects.
     pub async fn read(&self, start: Start) -> Result<Reader, LogError> {
         self.read_between(start, Start::Latest).await
     }
 
-    /// Reads from `start` to before `end`, or to the present end of the log if that is earlier.
+    /// Returns a reader from `start` up to, but not including, `end`. It stops early at the current end of the log.
     ///
-    /// A bound that is a time or an age selects records by [`Record::time`], wherever they are in the log.
+    /// A time or age bound selects records by [`Record::time`], regardless of their position in the log.
     ///
     /// # Errors
-    /// Fails if no replica answers.
+    /// Returns an error if no replica is reachable.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: it changes nothing.
+    /// This method is cancel safe because it has no side effects.
     pub async fn read_between(&self, start: Start, end: Start) -> Result<Reader, LogError> {
         let until_unix_ms = self.logs().time_of(end);
         let end = self.offset_up_to_end(until_unix_ms.map_or(end, Start::Time)).await?;
@@ -192,13 +193,13 @@ impl Log {
         Ok(offset.min(end))
     }
 
-    /// Reads from `start` on, and then waits for new records. Also waits while the log is out of reach.
+    /// Returns a reader that begins at `start` and keeps waiting for new records, even while the log is unavailable.
     ///
     /// # Errors
-    /// Fails if the log has been deleted.
+    /// Returns an error if the log has been deleted.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: it changes nothing.
+    /// This method is cancel safe because it has no side effects.
     pub async fn follow(&self, start: Start) -> Result<Reader, LogError> {
         self.host.log(&self.name)?;
         let reader = self.resume(Bookmark::at(start));
@@ -226,15 +227,16 @@ impl Log {
         Reader::new(self, bookmark, seen, None, 0..u64::MAX)
     }
 
-    /// Returns the last record of each topic, a page at a time and in the order of the topics. The page has the topics
-    /// behind `after`, at most `topics_max`, and is empty if there are no more. The first call at a node reads the
-    /// whole log; later calls read only new records.
+    /// Returns a page containing the last record of each topic, sorted by topic.
+    ///
+    /// The page holds up to `topics_max` topics that sort after `after`, and is empty if there are no more. The first
+    /// call on a node scans the entire log. Later calls only read new records.
     ///
     /// # Errors
-    /// Fails if no replica answers, or if more than about 100,000 topics match the filter of this handle.
+    /// Returns an error if no replica is reachable, or if more than about 100,000 topics match this handle's filter.
     ///
     /// # Cancel safety
-    /// This method is cancel safe, and keeps its progress.
+    /// This method is cancel safe. Progress is kept for the next call.
     pub async fn last_records(&self, after: Option<&str>, topics_max: usize) -> Result<Vec<Record>, LogError> {
         let log = self.logs().find(&self.name).await?;
         let mut records = Vec::new();
@@ -272,7 +274,7 @@ impl Log {
         Bookmark { log: log.map(|log| log.id), start, anchor: None }
     }
 
-    /// Returns a consumer group, which need not exist yet.
+    /// Returns a handle to a consumer group. The group does not have to exist yet.
     #[must_use]
     pub fn group(&self, name: &str) -> LogGroup {
         LogGroup {
@@ -286,13 +288,14 @@ impl Log {
         }
     }
 
-    /// Removes the records before `start`, and returns the new first offset.
+    /// Removes all records before `start` and returns the new first offset.
     ///
     /// # Errors
-    /// Fails if the log is shorter or out of reach. If this node is the head, its files are deleted nevertheless.
+    /// Returns an error if `start` is past the end or the log is unavailable. If this node is the head, its files are
+    /// still deleted.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the change may still be made.
+    /// If the future is dropped, the change may still be applied.
     pub async fn trim(&self, start: Start) -> Result<u64, LogError> {
         let log = self.logs().find(&self.name).await?;
         let status = self.logs().status(&log).await?;
@@ -303,13 +306,13 @@ impl Log {
         maintenance::announce_trim(self.logs(), &log, offset).await.map(|()| offset)
     }
 
-    /// Returns the state of the log, as its replicas have it.
+    /// Returns the status of the log, as reported by its replicas.
     ///
     /// # Errors
-    /// Fails if the log does not exist.
+    /// Returns an error if the log does not exist.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: it changes nothing.
+    /// This method is cancel safe because it has no side effects.
     pub async fn info(&self) -> Result<LogInfo, LogError> {
         let log = self.logs().find(&self.name).await?;
         let chain = log.state.lock().layout.chain.clone();
@@ -320,7 +323,7 @@ impl Log {
         Ok(LogInfo::of(&self.host, &log, &answers))
     }
 
-    /// Returns true if this node is the head of the log, as far as it knows.
+    /// Returns `true` if this node believes that it is the head of the log.
     #[must_use]
     pub fn is_head(&self) -> bool {
         self.logs().catalog.borrow().named(&self.name).is_some_and(|log| log.state.lock().is_head)
@@ -341,35 +344,37 @@ impl Log {
     }
 }
 
-/// Changes of the directory, and a node that stops.
+/// Administration and recovery.
 impl Log {
-    /// Changes the definition.
+    /// Replaces the log's definition.
     ///
     /// # Errors
-    /// Fails if the definition is invalid, or if no majority of the voters answers.
+    /// Returns an error if the definition is invalid or a majority of the voters is unreachable.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the change may still be made.
+    /// If the future is dropped, the change may still be applied.
     pub async fn redefine(&self, definition: &LogDefinition) -> Result<(), LogError> {
         let layout = definition.layout(self.logs().find(&self.name).await?.id, &self.name)?;
         self.logs().check_room(&layout)?;
         self.logs().amend(Amendment::Alter(layout)).await
     }
 
-    /// Continues a log whose replicas are all gone for good, at the next multiple of 10^12 as its offset. Records and
-    /// positions of groups that only these replicas have are lost.
+    /// Recovers a log after all of its replicas have been permanently lost. Offsets resume at the next multiple of
+    /// 10^12. Records and group positions held only by those replicas are lost.
     ///
     /// # Errors
-    /// Fails if a replica answers, or if no majority of the voters does.
+    /// Returns an error if a replica is still reachable, or if a majority of the voters is not.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the change may still be made.
+    /// If the future is dropped, the change may still be applied.
     pub async fn force_close(&self) -> Result<(), LogError> {
         let log = self.logs().find(&self.name).await?;
         let layout = log.state.lock().layout.clone();
         let view = self.logs().reach.borrow().view.clone();
         if layout.chain.iter().any(|incarnation| view.get(*incarnation).is_some()) {
-            return Err(LogError::NotLost("a replica answers, and continues the log once enough voters do"));
+            return Err(LogError::NotLost(
+                "a replica is reachable and will resume the log once a quorum of voters is available",
+            ));
         }
         let mut best = None;
         for peer in view.peers.iter().filter(|peer| !peer.is_witness) {

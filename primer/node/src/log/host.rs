@@ -102,7 +102,7 @@ impl LogHost {
         let directory = logs.catalog.borrow().directory.clone();
         let reach = logs.reach.borrow().clone();
         if directory.voters.is_empty() || directory.is_majority(|voter| reach.view.get(voter).is_some()) {
-            return Err(LogError::NotLost("enough voters answer"));
+            return Err(LogError::NotLost("a quorum of voters is reachable"));
         }
         logs.tell(Input::Promote);
         logs.until(DECISION_S, |catalog| catalog.directory.rank.era != directory.rank.era).await

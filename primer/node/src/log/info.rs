@@ -13,26 +13,26 @@ use super::{definition::LogDefinition, limits::DIVERGENCE_ALARM_MS, outbox, shar
 use crate::log::host::LogHost;
 use std::sync::Arc;
 
-/// State of a log.
+/// The status of a log.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Log))]
 #[non_exhaustive]
 pub struct LogInfo {
-    /// Name.
+    /// Name of the log.
     pub name: String,
-    /// Identifier, as in the names of the files.
+    /// Unique ID of the log, used in its file names.
     pub id: String,
-    /// Definition.
+    /// Configuration of the log.
     #[cfg_attr(feature = "openapi", schema(value_type = std::collections::BTreeMap<String, serde_json::Value>))]
     pub definition: LogDefinition,
-    /// True while the log takes no records from this node.
+    /// Whether this node is currently unable to append to the log.
     pub is_blocked: bool,
-    /// True if the figures are those of a current replica.
+    /// Whether these statistics come from an up-to-date replica.
     pub is_current: bool,
-    /// True if the disk limit of this node has removed records in the last ten minutes.
+    /// Whether this node removed records in the last ten minutes to stay within its disk limit.
     pub lacks_room: bool,
-    /// True if this node has found in the last hour that it had run on an old image of its disk, and has appended the
-    /// records of that time again.
+    /// Whether this node detected, in the last hour, that it had been running from an outdated disk image, and
+    /// re-appended the records from that period.
     pub has_diverged: bool,
     /// Offset of the oldest record.
     pub first_offset: u64,
@@ -40,57 +40,57 @@ pub struct LogInfo {
     pub next_offset: u64,
     /// Number of records.
     pub messages: u64,
-    /// Bytes in the files and in the store of one replica.
+    /// Size of one replica in bytes, including its files and the store.
     pub bytes: u64,
-    /// Time of the oldest record, in milliseconds since 1970.
+    /// Unix time of the oldest record, in milliseconds.
     pub first_unix_ms: Option<u64>,
-    /// Time of the latest append.
+    /// Unix time of the latest append, in milliseconds.
     pub last_unix_ms: Option<u64>,
-    /// Bytes in the outbox of this node.
+    /// Size of this node's outbox in bytes.
     pub outbox_bytes: u64,
-    /// Number of damaged blocks that this node has found since its start.
+    /// Number of corrupt blocks that this node has found since it started.
     pub damaged: u64,
-    /// Number of the open range.
+    /// Sequence number of the range that is currently open for appends.
     pub epoch: u64,
-    /// Chain, the head first.
+    /// Replicas in chain order, starting with the head.
     pub replicas: Vec<ReplicaInfo>,
-    /// Number of messages in the queue `$dead/$log/NAME`.
+    /// Number of messages in the dead-letter queue `$dead/$log/NAME`.
     pub dead_letters: u64,
     /// Consumer groups.
     pub groups: Vec<LogGroupInfo>,
 }
 
-/// Replica of a log, or a voter.
+/// The status of a log replica or voter.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct ReplicaInfo {
     /// Name of the node.
     pub node: String,
-    /// True if the node answers, and its disk takes writes.
+    /// Whether the node is reachable and its disk is writable.
     pub is_up: bool,
-    /// Number of older records that the replica lacks, if known.
+    /// Number of older records that the replica is missing, if known.
     pub missing: Option<u64>,
 }
 
-/// Consumer group of a log, as last committed.
+/// The status of a log's consumer group, as of the last commit.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct LogGroupInfo {
-    /// Name.
+    /// Name of the group.
     pub name: String,
-    /// Filter of the topics that the group gets, if any. The same name with another filter is another group.
+    /// Topic filter of the group, if any. Groups with the same name but different filters are distinct.
     pub topic: Option<String>,
-    /// Offset below which all records are acknowledged.
+    /// All records before this offset have been acknowledged.
     pub offset: u64,
-    /// Number of records that are not acknowledged.
+    /// Number of unacknowledged records.
     pub lag: u64,
-    /// Number of consumers at all nodes. Only the head knows it.
+    /// Number of consumers across all nodes. Only known to the head.
     pub consumers: u32,
-    /// True if the group gets each record at most once.
+    /// Whether records are delivered at most once.
     pub at_most_once: bool,
-    /// True if the group gets the records of each key one after another.
+    /// Whether records with the same key are delivered one at a time, in order.
     pub by_key: bool,
 }
 

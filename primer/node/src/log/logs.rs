@@ -469,17 +469,14 @@ impl Logs {
         let host = self.host()?;
         let wanted = self.defined.lock().get(name).cloned()?;
         let done = match host.create_log(name, LogDefinition::clone(&wanted)).await {
-            Err(LogError::Exists(_)) => host
-                .log(name)
-                .ok()?
-                .redefine(&wanted)
-                .await
-                .inspect(|()| tracing::warn!("The configuration replaces the definition of the log {name:?}")),
+            Err(LogError::Exists(_)) => host.log(name).ok()?.redefine(&wanted).await.inspect(
+                |()| tracing::warn!(log = ?name, "replaced log definition with the one from the configuration"),
+            ),
             created => created.map(drop),
         };
         match done {
             Err(LogError::Blocked) => return Some(false),
-            Err(error) => tracing::error!("Cannot define the log {name:?}: {error}"),
+            Err(error) => tracing::error!(log = ?name, %error, "failed to apply log definition"),
             Ok(()) => {}
         }
         let is_latest = self.defined.lock().extract_if(.., |_, latest| Arc::ptr_eq(latest, &wanted)).count() > 0;

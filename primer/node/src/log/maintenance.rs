@@ -101,8 +101,8 @@ fn read_clocks(host: &Arc<LogHost>, aging: &mut RetentionClock) -> Option<ClockR
     let reading = aging.handle_time(unix_ms, clock.steady_time());
     if reading.has_leapt {
         tracing::warn!(
-            "The time has leapt forward by more than a week, and records of logs age as if it had not. If the box was \
-             not off for so long, check its clock"
+            hint = "check the system clock, unless the machine was powered off for that long",
+            "clock jumped forward by more than a week; ignoring the jump for log retention"
         );
     }
     store(host, AGING, aging.take_unstored());
@@ -163,8 +163,9 @@ async fn make_room(host: &Arc<LogHost>, mut all: Vec<Arc<SharedLog>>) -> Option<
         let mut state = log.state.lock();
         if state.handle_eviction(host.services.clock.now_ms(), offset, is_alone) {
             tracing::warn!(
-                "The log {:?} loses its oldest records for lack of room: raise the disk limit, or lower its max_bytes",
-                state.layout.name
+                log = ?state.layout.name,
+                hint = "raise the disk limit or lower the log's `max_bytes`",
+                "not enough disk space; evicting oldest log records"
             );
         }
     }
@@ -176,7 +177,7 @@ pub(super) async fn write(host: &Arc<LogHost>, log: &Arc<SharedLog>, rows: Vec<R
     let file_bytes = retention::file_bytes(log.definition().max_bytes, limit(host));
     // The files must not be ahead of the store.
     if !host.logs().sync().await {
-        return Err(io::Error::other("the store cannot sync the newest records"));
+        return Err(io::Error::other("failed to sync the latest records to the store"));
     }
     let written = log.with_files(move |files| {
         let held = files.held();
@@ -201,9 +202,11 @@ async fn report_holes(log: &Arc<SharedLog>) -> io::Result<()> {
         return Ok(());
     }
     tracing::error!(
-        "The log {:?} has lost {missing} records from offset {} on: a file is damaged or missing. Check the disk",
-        log.name(),
-        status.next_missing(from)
+        log = ?log.name(),
+        count = missing,
+        first_offset = status.next_missing(from),
+        hint = "check the disk",
+        "log records lost because a file is corrupt or missing"
     );
     log.with_files(|files| {
         files.count_damage();
@@ -240,8 +243,10 @@ impl Chores {
             .and(self.scrub(host, log).await);
         if let (false, Err(error)) = (std::mem::replace(&mut self.has_failed, done.is_err()), done) {
             tracing::error!(
-                "Cannot update the files of the log {:?}: {error}. New records stay in the store. Check the disk",
-                log.name()
+                log = ?log.name(),
+                %error,
+                hint = "check the disk",
+                "failed to update log files; keeping new records in the store"
             );
         }
         outbox::resume(host, &log.name());

@@ -1,4 +1,4 @@
-//! Logs: records in one order, replicated by chains, which any number of readers can replay. Begin with [`Log`].
+//! Ordered, chain-replicated logs that any number of readers can replay. See [`Log`] to get started.
 
 pub(crate) mod appender;
 pub(crate) mod bookmark;

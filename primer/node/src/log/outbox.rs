@@ -80,7 +80,7 @@ pub(super) fn date(host: &Arc<LogHost>, log: &str, request: &mut Append, arrival
 /// Adds a request, and returns its position once it is durable.
 pub(super) async fn push(host: &Arc<LogHost>, appender: &Arc<Appender>, request: &Append) -> Result<Position, Refused> {
     if bytes(host, &appender.log) == 0 {
-        tracing::warn!("The log {:?} is out of reach. Publishes wait in the outbox of this node", appender.log);
+        tracing::warn!(log = ?appender.log, "log is unavailable; queuing messages in the local outbox");
     }
     let queue = get_or_add(host, &appender.log)?;
     let pusher = Pusher { queues: &host.queues, shared_queue: &queue };

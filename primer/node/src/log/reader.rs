@@ -38,7 +38,7 @@ use crate::{
     cluster::Confirmation,
 };
 
-/// Stream of the records of a log, in their order.
+/// A stream of a log's records, in order.
 #[derive(Debug)]
 pub struct Reader {
     pages: mpsc::Receiver<Result<Records, LogError>>,
@@ -161,22 +161,22 @@ impl Reader {
         Self { pages, page: Records::default(), position: None, seen, anchor: None, opening, _task: OwnedTask(task) }
     }
 
-    /// Returns the next record; `None` at the end, and when the node stops.
+    /// Returns the next record, or `None` at the end of the range or when the node shuts down.
     ///
     /// # Errors
-    /// Returns [`LogError::Skipped`] for records that are gone, and then continues. Any other error, such as that of a
-    /// deleted log, is the last item.
+    /// Returns [`LogError::Skipped`] if records are missing, after which reading continues. Any other error, such as
+    /// the log being deleted, ends the stream.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: no record is lost if the future is dropped.
+    /// This method is cancel safe. No record is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Result<Record, LogError>> {
         std::future::poll_fn(|cx| self.poll_next_record(cx)).await
     }
 
-    /// Polls for the next record, as [`next`](Self::next) returns it.
+    /// Polls for the next record. See [`next`](Self::next).
     ///
     /// # Errors
-    /// Fails as [`next`](Self::next) does.
+    /// Returns the same errors as [`next`](Self::next).
     pub fn poll_next_record(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Record, LogError>>> {
         while self.page.left.len() == 0 {
             self.position = self.page.end.or(self.position);
@@ -205,8 +205,8 @@ impl Reader {
         self.seen.as_ref()
     }
 
-    /// Returns the offset behind the records that have been returned or passed over; `None` before the first, and
-    /// among the last records of topics.
+    /// Returns the offset after the last record returned or skipped. Returns `None` before the first record, and while
+    /// reading the last record of each topic.
     #[must_use]
     pub const fn position(&self) -> Option<u64> {
         self.position

@@ -63,9 +63,8 @@ impl Comparison<'_> {
             let at_ms = self.logs.clock.now_ms();
             self.log.state.lock().divergence = Some(Divergence { offset: fork, at_ms });
             tracing::warn!(
-                "The log {:?} had two histories, because this node has run on an old image of its disk. The {moved} \
-                 records that it has taken from the offset {fork} on are now at the end of the log",
-                self.log.name()
+                log = ?self.log.name(), count = moved, first_offset = fork,
+            "log diverged because this node ran from an old disk image; moved its records to the end of the log"
             );
         }
         Some(())

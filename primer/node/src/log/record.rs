@@ -23,13 +23,13 @@ use crate::{
     message::{Origin, item::KEY},
 };
 
-/// Record of a log.
+/// A record in a log.
 #[derive(Debug, Clone)]
 pub struct Record {
-    /// Place in the log, from 0. The number of a [provisional](Self::is_provisional) record is no place in the log.
+    /// The zero-based position in the log. For a [provisional](Self::is_provisional) record, this is not a log offset.
     pub offset: u64,
-    /// Time at which the head has taken the record. A record that has waited in an outbox has the time of its publish,
-    /// which can be before that of earlier records.
+    /// When the head accepted the record. A record that waited in an outbox keeps its publish time instead, so times
+    /// are not always increasing.
     pub time: SystemTime,
     message: Message,
     publisher: Option<String>,
@@ -47,7 +47,7 @@ impl Record {
         Some(Self { offset, time: time_of(unix_ms), message, publisher, key, hops: hops as u8 })
     }
 
-    /// Returns true if the record comes from the outbox of this node, and gets its place in the log later. See
+    /// Returns `true` if the record comes from this node's outbox and has not been appended to the log yet. See
     /// [`Log::provisional`](super::Log::provisional).
     #[must_use]
     pub const fn is_provisional(&self) -> bool {
@@ -66,7 +66,7 @@ impl Record {
         self.message.payload()
     }
 
-    /// Returns the payload as text, if it is UTF-8.
+    /// Returns the payload as a string, or `None` if it is not valid UTF-8.
     #[must_use]
     pub fn text(&self) -> Option<&str> {
         std::str::from_utf8(self.payload()).ok()
@@ -75,24 +75,24 @@ impl Record {
     /// Deserializes the payload from JSON.
     ///
     /// # Errors
-    /// Fails if the payload is not JSON or does not match `T`.
+    /// Returns an error if the payload is not valid JSON or does not match `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         serde_json::from_slice(self.payload())
     }
 
-    /// Returns the ordering key that the program has set.
+    /// Returns the ordering key set by the application, if any.
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {
         self.key.as_deref()
     }
 
-    /// Returns the client identifier of the publisher.
+    /// Returns the publisher's client ID.
     #[must_use]
     pub fn publisher(&self) -> Option<&str> {
         self.publisher.as_deref()
     }
 
-    /// Returns the value of a header, which is a user property in MQTT 5.0.
+    /// Returns the value of a header (a user property in MQTT 5.0).
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         Properties::of(self.message.properties()).user(name)

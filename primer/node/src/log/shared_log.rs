@@ -107,7 +107,7 @@ impl SharedLog {
         let log = Arc::clone(self);
         let done = crate::system::spawn_blocking(move || {
             let mut history = log.history.lock();
-            let history = history.as_mut().ok_or_else(|| io::Error::other("the node has stopped"))?;
+            let history = history.as_mut().ok_or_else(|| io::Error::other("node has shut down"))?;
             let before = (history.bytes(), history.damaged());
             let result = work(history);
             if log.state.lock().is_deleted {

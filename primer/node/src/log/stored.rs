@@ -205,6 +205,7 @@ impl Places {
             first.put(queue, key, &value);
         }
         for place in writes.deleted.iter().filter_map(|log| self.logs.remove(log)) {
+            store.set_staging(place.queue, false);
             first.changes.push(Change::Drop(place.queue));
         }
         let mut commits = vec![first];
@@ -247,6 +248,8 @@ impl Places {
             moved: 0,
         });
         let queue = *queue;
+        // Batches soon move to the log's files, which retention bounds and which yield their space to queues.
+        store.set_staging(queue, true);
         commit.put(queue, &[], &write.checkpoint.encode_to_vec());
         write.entries.iter().for_each(|entry| commit.put(queue, entry.key.as_bytes(), &entry.value));
         while let Some((_, position, at)) = batches.pop_front_if(|(index, ..)| *index <= *moved) {

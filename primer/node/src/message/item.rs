@@ -29,15 +29,15 @@ pub(crate) const ID: &str = "primer-id";
 /// User property with which an MQTT publisher delays the delivery, in milliseconds.
 pub(crate) const DELAY_MS: &str = "primer-delay-ms";
 
-/// Origin of a dead letter, and the reason why the message was not handled.
+/// Where a dead letter came from and why it was dead-lettered.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// let jobs = node.queue("jobs")?;
 /// jobs.push("nonsense").await?;
-/// jobs.consume(1)?.next().await.expect("it is there").reject("no such job")?;
-/// let letter = node.dead_letters("jobs")?.consume(1)?.next().await.expect("it went there");
+/// jobs.consume(1)?.next().await.expect("node is running").reject("no such job")?;
+/// let letter = node.dead_letters("jobs")?.consume(1)?.next().await.expect("node is running");
 /// assert_eq!(letter.dead_letter().map(|dead| dead.reason), Some("rejected"));
 /// assert_eq!(letter.reject_reason(), Some("no such job"));
 /// letter.ack()?;
@@ -45,39 +45,39 @@ pub(crate) const DELAY_MS: &str = "primer-delay-ms";
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeadLetter {
-    /// Queue that contained the message.
+    /// The queue that the message came from.
     pub queue: Arc<str>,
-    /// Group that gave the message up; empty if the queue did.
+    /// The group that dead-lettered the message, or an empty string if the queue itself did.
     pub group: Arc<str>,
-    /// `rejected`, `max_deliveries`, `overflow`, or `rule` for a message that a transaction gave up.
+    /// One of `rejected`, `max_deliveries`, `overflow` or `rule`. Messages dead-lettered by a transaction have `rule`.
     pub reason: &'static str,
-    /// Number of deliveries to the group.
+    /// How many times the message was delivered to the group.
     pub deliveries: u32,
-    /// Time at which the message was given up, in milliseconds since 1970.
+    /// When the message was dead-lettered, as Unix time in milliseconds.
     pub died_unix_ms: u64,
 }
 
 impl DeadLetter {
-    /// Returns the time at which the message was given up, by the wall clock.
+    /// Returns the wall-clock time at which the message was dead-lettered.
     #[must_use]
     pub fn died_at(&self) -> SystemTime {
         time_of(self.died_unix_ms)
     }
 }
 
-/// Publish options of a message.
+/// The options that a message was published with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sent {
     /// Quality of service, 0 to 2.
     pub qos: u8,
-    /// True if the message was retained.
+    /// Whether the retain flag was set.
     pub retain: bool,
     /// Number of mapping rules that the message has passed through.
     pub hops: u8,
 }
 
 impl Default for Sent {
-    /// Options of a program's publish that sets none.
+    /// Returns the options used when the application does not set any.
     fn default() -> Self {
         Self { qos: 1, retain: false, hops: 0 }
     }

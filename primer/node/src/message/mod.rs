@@ -46,52 +46,53 @@ pub struct Message {
     pub(crate) broker_delay_ms: Option<u64>,
 }
 
-/// Error of an invalid message. Nothing was pushed or published.
+/// An error returned when a message is invalid. Nothing was pushed or published.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// let error = node.queue("jobs")?.push(primer::Message::new("x").priority(10)).await.unwrap_err();
-/// assert_eq!(error.to_string(), "priorities are 0 to 9, and this one is 10");
+/// assert_eq!(error.to_string(), "priority must be between 0 and 9, got 10");
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MessageError {
     /// The topic is not a valid topic name.
-    #[error("{topic:?} is no topic to publish to: {why}")]
+    #[error("invalid publish topic {topic:?}: {why}")]
     Topic {
-        /// The topic.
+        /// The invalid topic.
         topic: String,
-        /// The rule that the topic breaks.
+        /// Why the topic is invalid.
         why: topic::TopicError,
     },
-    /// A header, content type, response topic or correlation is longer than 65,535 bytes.
-    #[error("a header, content type, response topic or correlation has more than 65,535 bytes")]
+    /// A header, the content type, the response topic or the correlation data exceeds 65,535 bytes.
+    #[error("header, content type, response topic or correlation data exceeds 65,535 bytes")]
     LongHeader,
-    /// The priority is above 9.
-    #[error("priorities are 0 to {PRIORITY_MAX}, and this one is {0}")]
+    /// The priority is greater than 9.
+    #[error("priority must be between 0 and {PRIORITY_MAX}, got {0}")]
     Priority(u8),
-    /// The identifier is empty or too long.
-    #[error("a message identifier has 1 to {DEDUPE_ID_BYTES_MAX} bytes, and this one {0}")]
+    /// The message ID is empty or too long.
+    #[error("message ID must be 1 to {DEDUPE_ID_BYTES_MAX} bytes long, got {0}")]
     Id(usize),
-    /// Topic, headers and payload together are too long.
-    #[error("a message has at most {MESSAGE_BYTES_MAX} bytes, and this one {0}")]
+    /// The combined size of the topic, headers and payload exceeds the limit.
+    #[error("message size must be at most {MESSAGE_BYTES_MAX} bytes, got {0}")]
     TooLong(usize),
 }
 
-/// Maximum number of bytes of topic, headers and payload together, which is also the limit of an MQTT packet.
+/// The maximum combined size of a message's topic, headers and payload, in bytes. This matches MQTT's packet size
+/// limit.
 pub const MESSAGE_BYTES_MAX: usize = 268_435_455;
 
 impl Message {
-    /// Creates a message with this payload.
+    /// Creates a message with the given payload.
     #[must_use]
     pub fn new(payload: impl Into<Vec<u8>>) -> Self {
         Self { payload: payload.into(), ..Self::default() }
     }
 
-    /// Creates a message whose payload is `value` as JSON, with the content type `application/json`. [`Envelope::json`](crate::Envelope::json)
-    /// reads such a payload.
+    /// Creates a message by serializing `value` as JSON, and sets the content type to `application/json`. Use
+    /// [`Envelope::json`] to deserialize it.
     ///
     /// ```
     /// #[derive(serde::Serialize)]
@@ -102,14 +103,14 @@ impl Message {
     /// ```
     ///
     /// # Errors
-    /// Fails if `value` has no JSON form: a map has keys that are not strings, or the `Serialize` implementation fails.
+    /// Returns an error if `value` contains a map with non-string keys, or if its `Serialize` implementation fails.
     ///
     /// [`Envelope::json`]: crate::Envelope::json
     pub fn json<T: Serialize + ?Sized>(value: &T) -> Result<Self, serde_json::Error> {
         Ok(Self::new(serde_json::to_vec(value)?).content_type("application/json"))
     }
 
-    /// Sets the topic of the message, which is also the destination of a publish. A message pushed without a topic gets
+    /// Sets the topic, which determines where a published message goes. A message pushed without a topic gets the topic
     /// `$queue/NAME`.
     #[must_use]
     pub fn topic(mut self, topic: impl Into<String>) -> Self {
@@ -117,7 +118,7 @@ impl Message {
         self
     }
 
-    /// Adds a header. Several headers may have the same name.
+    /// Adds a header. Header names may be repeated.
     #[must_use]
     pub fn header(self, name: &str, value: &str) -> Self {
         self.with(Property::User(name, value))
@@ -129,19 +130,19 @@ impl Message {
         self.with(Property::ContentType(content_type))
     }
 
-    /// Sets the topic to which a consumer sends its answer.
+    /// Sets the topic that consumers should reply to.
     #[must_use]
     pub fn response_topic(self, topic: &str) -> Self {
         self.with(Property::ResponseTopic(topic))
     }
 
-    /// Sets the correlation data, by which the requester matches an answer to its request.
+    /// Sets the correlation data, which lets the requester match a reply to its request.
     #[must_use]
     pub fn correlation_data(self, data: &[u8]) -> Self {
         self.with(Property::CorrelationData(data))
     }
 
-    /// Sets the priority, 0 to 9. Higher priorities are delivered first. The default is the priority in the queue's
+    /// Sets the priority, from 0 to 9. Higher priorities are delivered first. Defaults to the priority in the queue's
     /// definition.
     #[must_use]
     pub const fn priority(mut self, priority: u8) -> Self {
@@ -157,22 +158,22 @@ impl Message {
         self
     }
 
-    /// Sets an identifier of 1 to 256 bytes. A queue with a [dedupe window](Definition::dedupe_window) takes only one
-    /// message with the same identifier during the window.
+    /// Sets a message ID of 1 to 256 bytes. A queue with a [deduplication window](Definition::dedupe_window) accepts
+    /// only one message per ID within that window.
     #[must_use]
     pub fn id(mut self, id: impl Into<Vec<u8>>) -> Self {
         self.id = Some(id.into());
         self
     }
 
-    /// Delays the delivery by this duration.
+    /// Delays delivery by the given duration.
     #[must_use]
     pub const fn delay(mut self, delay: Duration) -> Self {
         self.delay = Some(delay);
         self
     }
 
-    /// Delays the delivery until this time of the wall clock. A time in the past causes no delay.
+    /// Delays delivery until the given wall-clock time. A time in the past causes no delay.
     #[must_use]
     pub fn at(self, time: std::time::SystemTime) -> Self {
         let delay = time.duration_since(crate::system::wall_time()).unwrap_or_default();
@@ -186,15 +187,15 @@ impl Message {
         self
     }
 
-    /// Sets whether a published message is retained for later subscribers of its topic. Only an MQTT broker
-    /// retains messages: one around this node, or one in its cluster.
+    /// Sets whether a published message is retained for future subscribers to its topic. This requires an MQTT broker,
+    /// either running on this node or in the same cluster.
     #[must_use]
     pub const fn retain(mut self, retain: bool) -> Self {
         self.sent.retain = retain;
         self
     }
 
-    /// Sets the quality of service, 0 to 2, with which MQTT subscribers receive a published message. Default: 1.
+    /// Sets the QoS, from 0 to 2, at which MQTT subscribers receive a published message. Defaults to 1.
     #[must_use]
     pub const fn qos(mut self, qos: u8) -> Self {
         self.sent.qos = if qos > 2 { 2 } else { qos };
@@ -234,13 +235,13 @@ impl Message {
         self.topic.as_deref()
     }
 
-    /// Returns the number of bytes of topic, properties and payload.
+    /// Returns the combined size of the topic, properties and payload, in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.topic.as_ref().map_or(0, |topic| topic.len()) + self.properties.len() + self.payload.len()
     }
 
-    /// Returns true if topic, properties and payload are all empty.
+    /// Returns `true` if the topic, properties and payload are all empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -494,8 +494,10 @@ impl Backend<'_> {
 fn no_reply(node: &str, missing: &[String]) -> CommandError {
     let node = format!("{node:.300}");
     match missing.is_empty() {
-        true => CommandError::not_found(format!("there is no node {node:?}: see `primer cluster status`")),
-        false => CommandError::unavailable(format!("the node {node:?} does not answer: ask it directly")),
+        true => CommandError::not_found(format!("node {node:?} not found"))
+            .with_hint("list the nodes with `primer cluster status`"),
+        false => CommandError::unavailable(format!("node {node:?} is not responding"))
+            .with_hint("connect to that node directly"),
     }
 }
 

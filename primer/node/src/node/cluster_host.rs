@@ -104,7 +104,7 @@ impl Host for ClusterHost {
             return;
         };
         if let Err(error) = table.set(&node.to_string(), departure.map(|one| vec![one as u8]).as_deref()) {
-            tracing::warn!("Cannot record that the node {node} is gone: {error}");
+            tracing::warn!(node_id = %node, %error, "failed to record node membership change");
         }
     }
 

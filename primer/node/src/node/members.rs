@@ -23,34 +23,34 @@ const ADDRESSES: &str = "$cluster-addresses";
 
 const PROGRAMS: &str = "$cluster-programs";
 
-/// Member of a cluster, as this node sees it.
+/// A cluster member, as seen from this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberInfo {
-    /// Identifier of the node.
+    /// The member's unique ID.
     pub id: NodeId,
-    /// Name of the node, for people.
+    /// The member's human-readable name.
     pub name: String,
-    /// Site of the node.
+    /// The zone, or site, where the member runs.
     pub zone: String,
-    /// Addresses at which other nodes reach the node.
+    /// The addresses that the member advertises to other nodes.
     pub addresses: Vec<String>,
-    /// True if the node answers, or is this one.
+    /// Whether the member is reachable. Always `true` for this node.
     pub is_up: bool,
 }
 
-/// Members of the cluster that a node has joined, from [`Node::members`]. Cheap to clone.
+/// A handle to the cluster's membership, returned by [`Node::members`]. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ClusterMembers(pub(super) Cluster);
 
 impl ClusterMembers {
-    /// Returns the identifier of this node.
+    /// Returns this node's ID.
     #[must_use]
     pub fn own_id(&self) -> NodeId {
         self.0.node()
     }
 
-    /// Returns the present members, this node first.
+    /// Returns the current members, starting with this node.
     #[must_use]
     pub fn list(&self) -> Vec<MemberInfo> {
         let info = |peer: Peer| MemberInfo {
@@ -63,22 +63,22 @@ impl ClusterMembers {
         self.0.peers().into_iter().map(info).collect()
     }
 
-    /// Takes another member out of the cluster for good. All nodes close its connections, and refuse it from then on.
+    /// Permanently removes another member from the cluster. All nodes disconnect from it and reject it from then on.
     pub fn forget(&self, member: NodeId) {
         self.0.forget(member);
     }
 
-    /// Lets a [forgotten](Self::forget) node in again. Returns false if the node was not forgotten.
+    /// Allows a [forgotten](Self::forget) node to rejoin. Returns `false` if the node had not been forgotten.
     #[must_use]
     pub fn readmit(&self, member: NodeId) -> bool {
         self.0.readmit(member)
     }
 
-    /// Waits until another node says that the cluster has [forgotten](Self::forget) this one. The program should then
-    /// stop the node.
+    /// Waits until another node reports that this node has been [forgotten](Self::forget) by the cluster. The
+    /// application should then shut the node down.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: it changes nothing.
+    /// This method is cancel safe because it has no side effects.
     pub async fn removed(&self) {
         self.0.removed().await;
     }

@@ -45,9 +45,10 @@ use crate::{
 /// Pause between two checks during a hand-over.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(20);
 
-/// A message queue node with queues, groups and topics. Cheap to clone; all clones refer to the same node.
+/// A handle to a message queue node, which owns queues, consumer groups and topics. Cheap to clone; all clones refer to
+/// the same node.
 ///
-/// A process may run several nodes; there is no global state. A node runs on the tokio runtime on which it was started.
+/// There is no global state, so a process can run several nodes. Each node runs on the tokio runtime that started it.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -63,18 +64,18 @@ pub struct Node {
     pub(crate) parts: Arc<NodeParts>,
 }
 
-/// Result of [`Node::shutdown`].
+/// The result of [`Node::shutdown`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ShutdownReport {
-    /// Number of messages that consumers of queues had not settled at the deadline. A node with a data directory
-    /// delivers them again after the next start.
+    /// Number of messages that queue consumers had not settled by the deadline. A node with a data directory redelivers
+    /// them after it restarts.
     pub unsettled: usize,
-    /// Reason why the store could not write its last changes. Messages that were acknowledged last may come again.
+    /// The error that prevented the final write to disk, if any. Recently acknowledged messages may be redelivered.
     pub disk_error: Option<DiskError>,
 }
 
-/// Prints no fields: every handle contains its node, so a delivery in a log line would print all queues.
+/// Omits all fields. Every handle contains its node, so logging a delivery would otherwise print every queue.
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Node")
@@ -87,11 +88,11 @@ impl Node {
         Self { parts: NodeParts::new(memory_bytes_max) }
     }
 
-    /// Defines queues by pattern, as [`Builder::queue`](crate::Builder::queue) does. Existing queues keep their
-    /// definitions.
+    /// Sets the definition for queues that match a pattern, like [`Builder::queue`](crate::Builder::queue). Existing
+    /// queues are not affected.
     ///
     /// # Errors
-    /// Fails if the pattern or the definition is invalid.
+    /// Returns an error if the pattern or the definition is invalid.
     pub fn define(&self, pattern: &str, definition: Definition) -> Result<(), QueueError> {
         let wrong = |why| QueueError::Name { name: pattern.to_owned(), why };
         name::check_pattern(pattern).map_err(wrong)?;
@@ -100,86 +101,88 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the queue with this name. If a definition matches the name, the queue exists from now on. Otherwise the
-    /// first push creates the queue, with default settings.
+    /// Returns a handle to the named queue. If a definition matches the name, the queue is created immediately.
+    /// Otherwise, it is created with default settings on the first push.
     ///
     /// # Errors
-    /// Fails if the name is invalid or the node has too many queues.
+    /// Returns an error if the name is invalid or the queue limit has been reached.
     pub fn queue(&self, name: &str) -> Result<Queue, QueueError> {
         let shared_queue = self.parts.queues.registry.get_or_make(&self.parts.queues, name)?;
         Ok(Queue::new(self.clone(), shared_queue))
     }
 
-    /// Creates a queue with its own definition. Returns the existing queue if its definition is the same.
+    /// Creates a queue with the given definition. If it already exists with the same definition, returns that queue.
     ///
     /// # Errors
-    /// Fails if the name or the definition is invalid, the queue exists with another definition, or the node has too
-    /// many queues.
+    /// Returns an error if the name or definition is invalid, the queue exists with a different definition, or the
+    /// queue limit has been reached.
     pub fn create_queue(&self, name: &str, definition: Definition) -> Result<Queue, QueueError> {
         let queue = Queue::new(self.clone(), self.parts.queues.registry.make(&self.parts.queues, name, definition)?);
         definitions::share(&self.parts.queues, name, &queue.definition());
         Ok(queue)
     }
 
-    /// Returns the queue with this name, if the queue exists.
+    /// Returns the named queue, or `None` if it does not exist.
     #[must_use]
     pub fn find_queue(&self, name: &str) -> Option<Queue> {
         let shared_queue = self.parts.queues.find(name)?;
         Some(Queue::new(self.clone(), shared_queue))
     }
 
-    /// Returns up to `queues_max` existing queues in the order of their names, starting after the name `after`.
+    /// Returns up to `queues_max` existing queues, sorted by name and starting after the name `after`.
     #[must_use]
     pub fn queues(&self, after: Option<&str>, queues_max: usize) -> Vec<Queue> {
         let page = self.parts.queues.registry.page(after, queues_max);
         page.into_iter().map(|shared_queue| Queue::new(self.clone(), shared_queue)).collect()
     }
 
-    /// Returns the state and statistics of all existing queues, in the order of their names.
+    /// Returns the status and statistics of all existing queues, sorted by name.
     #[must_use]
     pub fn infos(&self) -> Vec<QueueInfo> {
         self.queues(None, usize::MAX).iter().map(Queue::info).collect()
     }
 
-    /// Returns the dead-letter queue of a queue. Its name is `$dead/NAME`, and it works like any other queue.
+    /// Returns the dead-letter queue for the named queue. It is called `$dead/NAME` and works like any other queue.
     ///
     /// # Errors
-    /// Fails if the name is invalid or the node has too many queues.
+    /// Returns an error if the name is invalid or the queue limit has been reached.
     pub fn dead_letters(&self, name: &str) -> Result<Queue, QueueError> {
         self.queue(&format!("{}{name}", name::DEAD))
     }
 
-    /// Deletes a queue with all of its messages and returns their number. Its dead-letter queue stays.
+    /// Deletes a queue and returns the number of messages deleted with it. Its dead-letter queue is kept.
     ///
     /// # Errors
-    /// Fails if the queue does not exist.
+    /// Returns an error if the queue does not exist.
     pub fn delete_queue(&self, name: &str) -> Result<usize, QueueError> {
         definitions::delete_everywhere(&self.parts.queues, name)
     }
 
-    /// Returns the counters of messages that were not delivered, by reason.
+    /// Returns the counters for undelivered messages, by reason.
     #[must_use]
     pub fn drops(&self) -> &Drops {
         &self.parts.services.drops
     }
 
-    /// Waits until all changes so far are durable. Returns at once for a node in memory.
+    /// Waits until all previous changes are durable. Returns immediately if the node has no data directory.
     ///
     /// # Errors
-    /// Fails if the disk did not take the changes, or if the node has stopped.
+    /// Returns an error if the changes could not be written to disk, or if the node has shut down.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future ends only the wait.
+    /// This method is cancel safe. Dropping the future only stops waiting.
     pub async fn sync(&self) -> Result<(), DiskError> {
         self.parts.services.sync().await
     }
 
-    /// Stops the node. New messages are refused and the streams of consumers end, but messages already delivered can be
-    /// acknowledged for up to `deadline`. Then the store is closed. In a cluster, the node first hands its queues to
-    /// the other nodes, within the same deadline.
+    /// Shuts the node down gracefully.
+    ///
+    /// New messages are refused and consumer streams end, but messages that were already delivered can be acknowledged
+    /// for up to `deadline`. The store is then closed. In a cluster, the node first hands its queues over to other
+    /// nodes, within the same deadline.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the node may have stopped only in part. Call the method again.
+    /// If the future is dropped, the shutdown may be incomplete. Call this method again to finish it.
     pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
         let end = tokio::time::Instant::now() + deadline;
         self.backend().flush_logs(deadline).await;
@@ -218,25 +221,24 @@ impl Node {
 
 /// # Tables
 impl Node {
-    /// Returns the table with this name, and creates the table if it does not exist. A name has 1 to 255 bytes; longer
-    /// names are cut off.
+    /// Returns the named table, creating it if necessary. Names are 1 to 255 bytes long; longer names are truncated.
     #[must_use]
     pub fn table(&self, name: &str) -> Table {
         self.parts.tables.open(name)
     }
 
-    /// Returns a table that is the same at all nodes of a cluster. The last change of each entry counts. Changes reach
-    /// the other nodes at once, and nobody waits for that.
+    /// Returns a table that is replicated to every node in the cluster. The last write to each key wins. Changes are
+    /// sent to other nodes immediately, but writes do not wait for them to arrive.
     #[must_use]
     pub fn shared_table(&self, name: &str) -> Table {
         self.parts.tables.open_shared(name)
     }
 
-    /// Sets a handler for the broadcast with this name, and returns the means to send.
+    /// Registers a handler for the named broadcast and returns a handle for sending values.
     ///
     /// # Panics
-    /// Panics outside of a tokio runtime.
-    #[must_use = "dropping the broadcast ends its handler"]
+    /// Panics if called outside a tokio runtime.
+    #[must_use = "dropping the broadcast stops its handler"]
     pub fn broadcast(&self, name: &str, handler: impl BroadcastHandler) -> Broadcast {
         let own = self.cluster().map(Cluster::node).unwrap_or_default();
         Broadcast::start(&self.parts.tables, own, name, handler)
@@ -245,57 +247,57 @@ impl Node {
 
 /// # Logs
 impl Node {
-    /// Returns a log.
+    /// Returns a handle to the named log.
     ///
     /// # Errors
-    /// Fails if the log does not exist.
+    /// Returns an error if the log does not exist.
     pub fn log(&self, name: &str) -> Result<Log, LogError> {
         self.parts.log_host.log(name)
     }
 
-    /// Creates a log at all nodes. Returns the existing log if its definition is the same.
+    /// Creates a log on all nodes. If it already exists with the same definition, returns that log.
     ///
     /// # Errors
-    /// Fails if the name or the definition is invalid, the log exists with another definition, there are too many logs,
-    /// or no majority of the voters answers.
+    /// Returns an error if the name or definition is invalid, the log exists with a different definition, the log limit
+    /// has been reached, or a majority of the voters is unreachable.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the change may still be made.
+    /// If the future is dropped, the change may still be applied.
     pub async fn create_log(&self, name: &str, definition: LogDefinition) -> Result<Log, LogError> {
         self.parts.log_host.create_log(name, definition).await
     }
 
-    /// Deletes a log with its records and groups, at all nodes.
+    /// Deletes a log, including its records and groups, from all nodes.
     ///
     /// # Errors
-    /// Fails if the log does not exist, or if no majority of the voters answers.
+    /// Returns an error if the log does not exist or a majority of the voters is unreachable.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the change may still be made.
+    /// If the future is dropped, the change may still be applied.
     pub async fn delete_log(&self, name: &str) -> Result<(), LogError> {
         self.parts.log_host.delete_log(name).await
     }
 
-    /// Makes this node the only voter, because a majority of the voters is gone for good. All logs continue as after
-    /// [`Log::force_close`]. Records that only the missing nodes have are lost.
+    /// Makes this node the only voter. Use this after a majority of the voters has been permanently lost. All logs
+    /// resume as they do after [`Log::force_close`]. Records held only by the lost nodes are lost.
     ///
     /// # Errors
-    /// Fails if a majority of the voters answers.
+    /// Returns an error if a majority of the voters is still reachable.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the change may still be made.
+    /// If the future is dropped, the change may still be applied.
     pub async fn promote(&self) -> Result<(), LogError> {
         self.parts.log_host.promote().await
     }
 
-    /// Returns the state of all logs as this node has it, in the order of their names. Asks no other node.
+    /// Returns this node's view of all logs, sorted by name, without contacting other nodes.
     #[must_use]
     pub fn log_infos(&self) -> Vec<LogInfo> {
         self.parts.log_host.log_infos()
     }
 }
 
-/// A node as part of a cluster.
+/// Clustering.
 impl Node {
     /// Returns the cluster that the node has joined.
     ///
@@ -307,9 +309,9 @@ impl Node {
     }
 }
 
-/// Members of the cluster, as a program sees them.
+/// Cluster membership.
 impl Node {
-    /// Returns the members of the node's cluster; `None` without a cluster.
+    /// Returns the cluster's members, or `None` if the node is not part of a cluster.
     #[must_use]
     pub fn members(&self) -> Option<ClusterMembers> {
         self.cluster().cloned().map(ClusterMembers)
@@ -318,27 +320,29 @@ impl Node {
 
 /// # Topics
 impl Node {
-    /// Subscribes to topics. The buffer holds up to `messages_max` messages, at least 1.
+    /// Subscribes to a topic filter. The subscription buffers up to `messages_max` messages, with a minimum of 1.
     ///
     /// # Errors
-    /// Fails if the topic filter is invalid.
+    /// Returns an error if the topic filter is invalid.
     pub fn subscribe(&self, filter: &str, messages_max: usize) -> Result<Subscription, FilterError> {
         self.parts.subscriptions.add(&self.parts.services, filter, messages_max)
     }
 
-    /// Publishes a message to its topic: to the subscribers of the program and of a broker, and to the queues that
-    /// are bound to the topic. A message to `$queue/NAME` goes to this queue. Returns when the queues have accepted the
-    /// message under their definitions. The result is true if the message had a destination.
+    /// Publishes a message to its topic.
     ///
-    /// In a cluster with brokers, a program without a broker of its own stores the message with its copies, and returns
-    /// true. A broker then publishes it, in order, as soon as one answers. If a destination refuses the message then,
-    /// the broker counts a drop. [`Queue::push`] returns the refusal of a full queue in any case.
+    /// The message goes to subscribers in the application and on a broker, and to every queue bound to the topic. A
+    /// message published to `$queue/NAME` goes to that queue. This method completes once the queues have accepted the
+    /// message as their definitions require, and returns `true` if there was at least one destination.
+    ///
+    /// In a cluster that includes brokers, a node without its own broker stores and replicates the message and returns
+    /// `true`. A broker publishes it, in order, as soon as one is reachable. If a destination refuses it at that point,
+    /// the broker counts it as dropped. [`Queue::push`] always reports a full queue to the caller.
     ///
     /// # Errors
-    /// Fails if the message is invalid or if a destination refuses it.
+    /// Returns an error if the message is invalid or if a destination refuses it.
     ///
     /// # Cancel safety
-    /// This method is not cancel safe: once the future has been polled, the message may be delivered even if the future
+    /// This method is not cancel safe. Once the future has been polled, the message may be delivered even if the future
     /// is dropped.
     pub async fn publish(&self, message: Message) -> Result<bool, PublishError> {
         let mut waits = Waits::default();
@@ -356,7 +360,7 @@ impl Node {
     }
 }
 
-/// A node that is about to stop.
+/// Shutdown.
 impl Node {
     /// Hands the queues and logs to the other nodes, as long as there are any, and for `patience` at most.
     pub(crate) async fn hand_over(&self, patience: Duration) {

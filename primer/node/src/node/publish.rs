@@ -59,13 +59,13 @@ pub trait Frontend: Send + Sync + std::fmt::Debug {
     fn change_nodes(&self);
 }
 
-/// Error of a publish. Some subscribers may have received the message nevertheless.
+/// An error returned when publishing fails. Some subscribers may still have received the message.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// let error = node.publish(primer::Message::new("x").topic("a/#")).await.unwrap_err();
-/// assert!(error.to_string().starts_with("\"a/#\" is no topic to publish to"));
+/// assert!(error.to_string().starts_with("invalid publish topic \"a/#\""));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -74,17 +74,27 @@ pub enum PublishError {
     /// The message is invalid.
     #[error(transparent)]
     Message(#[from] MessageError),
-    /// The topic names a queue that cannot exist.
+    /// The topic refers to a queue that cannot be created.
     #[error(transparent)]
     Queue(#[from] QueueError),
-    /// A queue, or a subscriber of a broker, refused the message.
-    #[error("{topic:?} was not published: {why}")]
+    /// A queue or a broker's subscriber refused the message.
+    #[error("failed to publish to {topic:?}: {why}")]
     Refused {
-        /// Topic of the message.
+        /// The topic that the message was published to.
         topic: String,
-        /// Reason of the refusal.
+        /// Why the message was refused.
         why: Refused,
     },
+}
+
+impl primer_diagnostic::Hint for PublishError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Message(_) => None,
+            Self::Queue(error) => error.hint(),
+            Self::Refused { why, .. } => why.hint(),
+        }
+    }
 }
 
 /// Answers that a publish waits for.

@@ -74,18 +74,18 @@ impl JointCommit {
     }
 }
 
-/// Messages, acknowledgements and table entries that become durable together.
+/// A set of messages, acknowledgments and table updates that are committed atomically.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// let orders = node.queue("orders")?;
 /// orders.push("7 pumps").await?;
-/// let order = orders.consume(1)?.next().await.expect("it is there");
-/// let mut step = node.transaction();
-/// step.push("invoices", format!("invoice for {}", order.text().unwrap_or("?")))?;
-/// step.ack(order);
-/// step.commit().await?;
+/// let order = orders.consume(1)?.next().await.expect("node is running");
+/// let mut tx = node.transaction();
+/// tx.push("invoices", format!("invoice for {}", order.text().unwrap_or("?")))?;
+/// tx.ack(order);
+/// tx.commit().await?;
 /// assert_eq!(node.queue("invoices")?.info().messages, 1);
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
@@ -114,25 +114,32 @@ struct Pushed {
 /// Table entry to write, or to delete if the value is `None`.
 type Entry = (Table, String, Option<Vec<u8>>);
 
-/// Error of a transaction that the store could not make durable. The transaction had no effect. Contains the deliveries
-/// again; when they are dropped, the messages are delivered again. Left out are messages that the disk has refused
-/// after their delivery. Their publishers repeat them, or other nodes do.
+/// An error returned when a transaction fails to commit. The transaction had no effect.
+///
+/// The error hands back the transaction's deliveries, and dropping them causes redelivery. Messages that failed to be
+/// written to disk after they were delivered are omitted, because their publishers or other nodes resend them.
 ///
 /// ```
-/// # async fn work(step: primer::Transaction) {
-/// if let Err(failed) = step.commit().await {
-///     eprintln!("{failed}: {} messages come again", failed.deliveries.len());
+/// # async fn work(tx: primer::Transaction) {
+/// if let Err(failed) = tx.commit().await {
+///     eprintln!("{failed}: {} messages will be redelivered", failed.deliveries.len());
 /// }
 /// # }
 /// ```
 #[derive(Debug, thiserror::Error)]
-#[error("the transaction was not committed: {why}")]
+#[error("failed to commit transaction: {why}")]
 #[non_exhaustive]
 pub struct NotCommitted {
-    /// Refusal of the disk or of a log.
+    /// Why the disk or a log refused the transaction.
     pub why: Refused,
-    /// Deliveries that the transaction should have acknowledged.
+    /// The deliveries that the transaction would have acknowledged.
     pub deliveries: Vec<Delivery>,
+}
+
+impl primer_diagnostic::Hint for NotCommitted {
+    fn hint(&self) -> Option<String> {
+        self.why.hint()
+    }
 }
 
 impl Transaction {
@@ -158,18 +165,18 @@ impl Transaction {
         self.joint.is_from_qos_0 = true;
     }
 
-    /// Pushes a message into a queue. Its consumers receive the message after the commit.
+    /// Pushes a message onto a queue. Consumers receive it after the transaction commits.
     ///
     /// # Errors
-    /// Fails if the message is invalid or if the queue refuses it.
+    /// Returns an error if the message is invalid or if the queue refuses it.
     pub fn push(&mut self, queue: &str, message: impl Into<Message>) -> Result<(), PublishError> {
         self.produce(&[Product { queue: Some(queue.to_owned()), message: message.into() }])
     }
 
-    /// Publishes a message to its topic with the commit.
+    /// Publishes a message to its topic when the transaction commits.
     ///
     /// # Errors
-    /// Fails if the message is invalid or if a queue that is bound to the topic refuses it.
+    /// Returns an error if the message is invalid or if a queue that is bound to the topic refuses it.
     pub fn publish(&mut self, message: Message) -> Result<(), PublishError> {
         self.produce(&[Product { queue: None, message }])
     }
@@ -236,16 +243,16 @@ impl Transaction {
         Ok(())
     }
 
-    /// Acknowledges a message with the commit. Until then, the message stays with its consumer.
+    /// Acknowledges a message when the transaction commits. Until then, it remains leased to its consumer.
     pub fn ack(&mut self, delivery: Delivery) {
         self.acked.push(delivery);
     }
 
-    /// Moves a message to the dead letters of its queue with the commit, with `why` as the reason. A message that is a
-    /// dead letter already is deleted.
+    /// Moves a message to its dead-letter queue when the transaction commits, recording `why` as the reason. A message
+    /// that is already a dead letter is deleted.
     ///
     /// # Errors
-    /// Fails if the dead letters do not accept the message. The delivery is returned.
+    /// Returns the delivery along with an error if the dead-letter queue refuses the message.
     #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
     pub fn dead_letter(&mut self, delivery: Delivery, why: &str) -> Result<(), (Delivery, PublishError)> {
         self.finish(delivery, &[], Some(why))
@@ -254,7 +261,7 @@ impl Transaction {
     /// Writes a table entry, or deletes it if `value` is `None`.
     ///
     /// # Errors
-    /// Fails if the key or the value is too long, or if the table is full.
+    /// Returns an error if the key or the value is too long, or if the table is full.
     pub fn set(&mut self, table: &Table, key: &str, value: Option<Vec<u8>>) -> Result<(), TableError> {
         table.check(key, value.as_deref())?;
         if let Some(change) = table.moves(key, value.as_deref()) {
@@ -272,7 +279,7 @@ impl Transaction {
         &mut self.joint
     }
 
-    /// Returns true if the transaction is empty.
+    /// Returns `true` if the transaction is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.acked.is_empty()
@@ -286,25 +293,25 @@ impl Transaction {
     /// Commits the transaction and waits until it is durable.
     ///
     /// # Errors
-    /// Fails if the store cannot write the changes, or if a log refuses a record.
+    /// Returns an error if the store cannot write the changes, or if a log refuses a record.
     ///
     /// # Cancel safety
-    /// This method is not cancel safe: if the future is dropped, the changes may become durable, although the
-    /// acknowledged messages are delivered again.
+    /// This method is not cancel safe. If the future is dropped, the changes may still be committed even though the
+    /// acknowledged messages are redelivered.
     pub async fn commit(self) -> Result<(), NotCommitted> {
         self.commit_with(Store::submit).await
     }
 
-    /// Like [`commit`](Self::commit), but spares the disk a sync where possible. A power cut may undo the whole
-    /// transaction, and the acknowledged messages then come again. Acknowledgements of unwritten messages cost no
-    /// write.
+    /// Like [`commit`](Self::commit), but avoids syncing the disk where possible. A power failure may roll back the
+    /// entire transaction, in which case the acknowledged messages are redelivered. Acknowledging a message that has
+    /// not been written yet requires no disk write.
     ///
     /// # Errors
-    /// Fails if the store cannot write the changes, or if a log refuses a record.
+    /// Returns an error if the store cannot write the changes, or if a log refuses a record.
     ///
     /// # Cancel safety
-    /// This method is not cancel safe: if the future is dropped, the changes may become durable, although the
-    /// acknowledged messages are delivered again.
+    /// This method is not cancel safe. If the future is dropped, the changes may still be committed even though the
+    /// acknowledged messages are redelivered.
     pub async fn commit_lazily(mut self) -> Result<(), NotCommitted> {
         let has_outputs = !self.pushed.is_empty() || !self.published.is_empty() || !self.joint.records.is_empty();
         let has_changes = !self.entries.is_empty() || !self.joint.draft.is_empty();
@@ -427,7 +434,7 @@ async fn append(records: Vec<PreparedRecord>) -> Result<(), Refused> {
 }
 
 impl Drop for Transaction {
-    /// Reverts a transaction that was not committed.
+    /// Rolls back the transaction if it was not committed.
     fn drop(&mut self) {
         if !self.pushed.is_empty() {
             let joint = std::mem::take(&mut self.joint);

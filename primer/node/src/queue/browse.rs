@@ -16,19 +16,19 @@ use tokio::sync::oneshot;
 use super::{Envelope, load::read, shared_queue::SharedQueue};
 use crate::{message::item::Shared, services::Services, store::want};
 
-/// Start and direction of browsing. In JSON, `"oldest"`, `"newest"`, `{"before": 7}` or `7`.
+/// Where to start browsing, and in which direction. In JSON, this is `"oldest"`, `"newest"`, `{"before": 7}` or `7`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", expecting = r#"expected "oldest", "newest", a position, or {"before": a position}"#)]
+#[serde(rename_all = "snake_case", expecting = r#"expected "oldest", "newest", a position, or {"before": POSITION}"#)]
 #[non_exhaustive]
 pub enum BrowseFrom {
-    /// From the oldest message to newer ones.
+    /// Forward from the oldest message.
     #[default]
     Oldest,
-    /// From the newest message to older ones.
+    /// Backward from the newest message.
     Newest,
-    /// From before a position to older messages.
+    /// Backward from just before this position.
     Before(#[serde(with = "PositionNumber")] Position),
-    /// From a position to newer messages.
+    /// Forward from this position.
     #[serde(untagged)]
     Position(#[serde(with = "PositionNumber")] Position),
 }
@@ -48,7 +48,8 @@ impl BrowseFrom {
     }
 }
 
-/// Query for [`Queue::browse`](crate::Queue::browse). All conditions have to hold. The default selects the 100 oldest messages.
+/// A query for [`Queue::browse`](crate::Queue::browse). A message must match all conditions. The default query selects
+/// the 100 oldest messages.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -62,22 +63,22 @@ impl BrowseFrom {
 /// let page = queue.browse(&newest).await;
 /// let seen: Vec<_> = page.messages.iter().filter_map(|seen| seen.envelope.text()).collect();
 /// assert_eq!(seen, ["22", "21"]);
-/// assert!(page.next.is_some()); // there is more
+/// assert!(page.next.is_some()); // more messages remain
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
 pub struct Browse {
-    /// Start and direction.
+    /// Where to start, and in which direction.
     pub from: BrowseFrom,
-    /// Maximum number of messages on the page, 1 to 1,000. Default: 100.
+    /// Maximum number of messages per page, from 1 to 1,000. Defaults to 100.
     pub messages_max: usize,
-    /// Topic filter that a message has to match.
+    /// Selects only messages that match this topic filter.
     pub topic: Option<String>,
-    /// Earliest publishing time, inclusive.
+    /// Selects only messages published at or after this time.
     pub since: Option<SystemTime>,
-    /// Latest publishing time, exclusive.
+    /// Selects only messages published before this time.
     pub until: Option<SystemTime>,
-    /// Header that a message has to have, and optionally its value.
+    /// Selects only messages that have this header and, if specified, this value.
     pub header: Option<(String, Option<String>)>,
 }
 
@@ -87,28 +88,28 @@ impl Default for Browse {
     }
 }
 
-/// Message on a page.
+/// A message returned by browsing, with its delivery state.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Seen {
     /// The message.
     pub envelope: Envelope,
-    /// Delivery state of the message.
+    /// Whether the message is ready, leased or delayed.
     pub state: DeliveryState,
 }
 
-/// Result of [`Queue::browse`](crate::Queue::browse).
+/// A page of messages returned by [`Queue::browse`](crate::Queue::browse).
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Page {
-    /// Messages in the order of browsing.
+    /// The messages, in the order they were browsed.
     pub messages: Vec<Seen>,
-    /// Start of the next page; `None` at the end of the queue. Even a short or empty page may have a next page, because
-    /// the number of messages examined per page is limited.
+    /// Where the next page starts, or `None` at the end of the queue. Each call scans a limited number of messages, so
+    /// a short or empty page is not necessarily the last.
     pub next: Option<BrowseFrom>,
-    /// Number of messages whose records are damaged or cannot be read now.
+    /// Number of messages that are corrupt or temporarily unreadable.
     pub unreadable: usize,
-    /// True if no holder has answered, so that the page has only the messages of this node.
+    /// Whether the page contains only this node's messages because no holder responded.
     pub is_partial: bool,
 }
 

@@ -101,8 +101,9 @@ impl Drop for GroupMembership {
     }
 }
 
-/// A consumer of a queue. Receives messages as a [`Stream`] of [`Delivery`], or with [`next`](Self::next). Dropping the
-/// consumer returns unread messages to the queue; deliveries that were taken stay valid.
+/// Receives messages from a queue, either as a [`Stream`] of [`Delivery`] values or through [`next`](Self::next).
+///
+/// Dropping the consumer returns its buffered messages to the queue. Deliveries already received remain valid.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -127,19 +128,19 @@ impl Consumer {
         Self { place, taken: VecDeque::new() }
     }
 
-    /// Waits for the next message. Returns `None` once the queue or the group is deleted, or the node is stopping.
+    /// Waits for the next message. Returns `None` once the queue or group is deleted or the node is shutting down.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: no message is lost if the future is dropped.
+    /// This method is cancel safe. No message is lost if the future is dropped.
     pub async fn next(&mut self) -> Option<Delivery> {
         std::future::poll_fn(|cx| self.poll_next_delivery(cx)).await
     }
 
-    /// Waits for at least one message and returns all available ones, up to `messages_max`. Returns an empty list once
-    /// the queue or the group is deleted, or the node is stopping.
+    /// Waits for at least one message, then returns up to `messages_max` of those available. Returns an empty vector
+    /// once the queue or group is deleted or the node is shutting down.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: no message is lost if the future is dropped.
+    /// This method is cancel safe. No message is lost if the future is dropped.
     pub async fn next_batch(&mut self, messages_max: usize) -> Vec<Delivery> {
         let Some(first) = self.next().await else { return Vec::new() };
         let mut batch = Vec::with_capacity(messages_max.min(self.taken.len() + 1));
@@ -153,7 +154,7 @@ impl Consumer {
         batch
     }
 
-    /// Returns the next message, if one is available.
+    /// Returns the next message without waiting, or `None` if there is none.
     pub fn try_next(&mut self) -> Option<Delivery> {
         if self.taken.is_empty() {
             self.taken = self.place.inbox.take();
@@ -162,7 +163,7 @@ impl Consumer {
         Some(self.deliver(parcel))
     }
 
-    /// Polls for the next message, for futures written by hand.
+    /// Polls for the next message. Use this when implementing a future by hand.
     pub fn poll_next_delivery(&mut self, cx: &mut Context<'_>) -> Poll<Option<Delivery>> {
         if self.taken.is_empty() {
             match self.place.inbox.poll_take(cx, &mut self.taken) {
@@ -181,7 +182,7 @@ impl Consumer {
         &self.place.shared_queue.name
     }
 
-    /// Returns true if the queue was deleted. No more messages arrive.
+    /// Returns `true` if the queue was deleted, in which case no more messages will arrive.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.place.shared_queue.state.lock().is_ended || self.place.inbox.is_deleted.load(Ordering::Relaxed)
@@ -197,23 +198,25 @@ impl Consumer {
         self.place.inbox.needs_explicit_ack.load(Ordering::Relaxed)
     }
 
-    /// Returns false while the consumer stands by for an [exclusive](ConsumeOptions::is_exclusive) consumer at another
-    /// node, or while the queue has no leader.
+    /// Returns `false` while this consumer is on standby for an [exclusive](ConsumeOptions::is_exclusive) consumer on
+    /// another node, or while the queue has no leader.
     #[must_use]
     pub fn is_active(&self) -> bool {
         let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
         shared_queue.state.lock().is_active(queues, *group, *consumer)
     }
 
-    /// Lets the consumer have the next message of a key before it has settled the last one, which is much faster with
-    /// few keys. The order then holds only if no other consumer of the group is active, and if this one handles its
-    /// messages in sequence and returns none for a retry. In a cluster, this has an effect at the leader of the queue.
+    /// Allows the consumer to receive a key's next message before settling the previous one.
+    ///
+    /// This is much faster when there are few keys. Ordering is then preserved only if this is the group's sole active
+    /// consumer, and it processes messages sequentially and never returns one for a retry. In a cluster, this takes
+    /// effect on the queue's leader.
     pub fn set_pipelined(&self, is_pipelined: bool) {
         let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
         shared_queue.with(queues, |state, _| state.machine.set_pipelined(*group, *consumer, is_pipelined));
     }
 
-    /// Changes the number of messages that the consumer may hold. Messages above a lower number stay with the consumer.
+    /// Sets how many unsettled messages the consumer may hold. Lowering the limit does not take any messages back.
     pub fn set_prefetch(&self, messages: u32) {
         let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
         shared_queue.with(queues, |state, _| state.set_prefetch(*group, *consumer, messages));
@@ -241,9 +244,10 @@ impl Drop for Consumer {
     }
 }
 
-/// Error of a delivery whose lease is over. The time was up, and another consumer may have received the message. The
-/// failed call had no effect on the message. In a cluster, only a consumer at the leader of the queue gets the error.
-/// For logs, see [`LogDelivery::ack`](crate::log::LogDelivery::ack).
+/// An error returned when a delivery's lease has expired.
+///
+/// The message may have been delivered to another consumer, and the failed call had no effect on it. In a cluster, only
+/// consumers on the queue's leader get this error. For logs, see [`LogDelivery::ack`](crate::log::LogDelivery::ack).
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -253,22 +257,23 @@ impl Drop for Consumer {
 /// let jobs = node.create_queue("jobs", short)?;
 /// jobs.push("a").await?;
 /// let (mut slow, mut other) = (jobs.consume(1)?, jobs.consume(1)?);
-/// let job = slow.next().await.expect("it is there");
-/// let again = other.next().await.expect("its time is up");
+/// let job = slow.next().await.expect("node is running");
+/// let again = other.next().await.expect("first lease expires");
 /// assert_eq!(job.ack().unwrap_err(), primer::error::LeaseOver);
 /// again.ack()?;
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the lease of this message is over; it may have been delivered to another consumer")]
+#[error("lease expired; the message may have been redelivered to another consumer")]
 pub struct LeaseOver;
 
-/// A message delivered to a consumer, to be acknowledged, returned or rejected.
+/// A message delivered to a consumer. Settle it by acknowledging, returning or rejecting it.
 ///
-/// Dropping a delivery has the effect of [`nack`](Self::nack) with the queue's retry delay, so a handler that panics or
-/// returns early loses no message. If the delivery is one of a batch, the message has not failed, because another one
-/// may be to blame: it comes again alone. In an at-most-once group, messages are settled on delivery, and these methods
-/// have no effect.
+/// Dropping a delivery is equivalent to calling [`nack`](Self::nack) with the queue's retry delay, so no message is
+/// lost if a handler panics or returns early. If the delivery was part of a batch, another message may have caused the
+/// failure, so it is redelivered on its own without counting as a failed attempt.
+///
+/// In an at-most-once group, messages are settled on delivery and these methods have no effect.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -277,16 +282,16 @@ pub struct LeaseOver;
 /// let jobs = node.queue("jobs")?;
 /// jobs.push("paint the fence").await?;
 /// let mut worker = jobs.consume(1)?;
-/// let job = worker.next().await.expect("it is there");
-/// job.extend(Duration::from_secs(600))?; // it takes longer
-/// job.nack(Duration::ZERO)?; // it did not work: again
-/// let job = worker.next().await.expect("it comes again");
+/// let job = worker.next().await.expect("node is running");
+/// job.extend(Duration::from_secs(600))?; // ask for more time
+/// job.nack(Duration::ZERO)?; // failed, so retry now
+/// let job = worker.next().await.expect("job is redelivered");
 /// assert_eq!((job.text(), job.attempt()), (Some("paint the fence"), 2));
 /// job.ack()?;
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug)]
-#[must_use = "a delivery that is dropped is delivered again"]
+#[must_use = "dropping a delivery causes it to be redelivered"]
 pub struct Delivery {
     envelope: Envelope,
     lease: QueueLease,
@@ -309,16 +314,16 @@ pub(crate) struct QueueLease {
     is_in_batch: bool,
 }
 
-/// Receipt for a settled message. The result holds in this process at once; [`durable`](Self::durable) waits for the
-/// disk.
+/// A receipt for a settled message. The outcome takes effect in this process immediately. Use
+/// [`durable`](Self::durable) to wait until it has been written to disk.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// let jobs = node.queue("jobs")?;
 /// jobs.push("a").await?;
-/// let job = jobs.consume(1)?.next().await.expect("it is there");
-/// job.ack()?.durable().await?; // in memory there is nothing to wait for
+/// let job = jobs.consume(1)?.next().await.expect("node is running");
+/// job.ack()?.durable().await?; // returns immediately without a data directory
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug)]
@@ -328,13 +333,13 @@ pub struct Settled {
 }
 
 impl Settled {
-    /// Waits until the result is durable. Returns at once for a node in memory.
+    /// Waits until the outcome is durable. Returns immediately if the node has no data directory.
     ///
     /// # Errors
-    /// Fails if the disk did not take the result. The message may then be delivered again after a restart.
+    /// Returns an error if the write to disk failed. The message may then be redelivered after a restart.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future ends only the wait.
+    /// This method is cancel safe. Dropping the future only stops waiting.
     pub async fn durable(self) -> Result<(), DiskError> {
         match self.queues {
             Some(queues) => queues.services.sync().await,
@@ -366,87 +371,86 @@ impl Delivery {
         }
     }
 
-    /// Acknowledges the message: the group has handled it.
+    /// Acknowledges the message, marking it as processed for this group.
     ///
     /// # Errors
-    /// Fails if the lease is over and another consumer has received the message.
+    /// Returns an error if the lease has expired and the message was delivered to another consumer.
     pub fn ack(mut self) -> Result<Settled, LeaseOver> {
         self.lease.end(Verdict::Ack, None)
     }
 
-    /// Acknowledges several messages, also of different queues, which costs less than single calls. Returns the number
-    /// of deliveries whose lease was over.
+    /// Acknowledges several messages at once, which is faster than acknowledging them one by one. They may come from
+    /// different queues. Returns the number of deliveries whose lease had expired.
     pub fn ack_all(deliveries: impl IntoIterator<Item = Self>) -> usize {
         let mut all: Vec<QueueLease> = deliveries.into_iter().map(Self::into_lease).collect();
         QueueLease::ack_all(&mut all)
     }
 
-    /// Returns the message to the queue for another delivery after `delay`.
+    /// Returns the message to the queue for redelivery after `delay`.
     ///
     /// # Errors
-    /// Fails if the lease is over. The message is delivered again anyway.
+    /// Returns an error if the lease has expired. The message is redelivered anyway.
     pub fn nack(mut self, delay: Duration) -> Result<Settled, LeaseOver> {
         self.lease.end(Verdict::Nack { delay_ms: Some(millis(delay)) }, None)
     }
 
-    /// Moves the message to the dead-letter queue, whatever the number of attempts. The dead letter carries `why` for
-    /// the people who inspect it, up to 1,024 bytes; see [`Envelope::reject_reason`].
+    /// Moves the message to the dead-letter queue without further attempts. Up to 1,024 bytes of `why` are stored with
+    /// it and can be read with [`Envelope::reject_reason`].
     ///
     /// # Errors
-    /// Fails if the lease is over. The message is delivered again.
+    /// Returns an error if the lease has expired. The message is redelivered instead.
     pub fn reject(mut self, why: impl std::fmt::Display) -> Result<Settled, LeaseOver> {
         let why = why.to_string();
         self.lease.end(Verdict::Reject, (!why.is_empty()).then(|| why.into()))
     }
 
-    /// Returns the message to the queue unhandled. This delivery does not count as an attempt.
+    /// Returns the message to the queue without counting a delivery attempt.
     ///
     /// # Errors
-    /// Fails if the lease is over. The message is delivered again anyway.
+    /// Returns an error if the lease has expired. The message is redelivered anyway.
     pub fn release(mut self) -> Result<Settled, LeaseOver> {
         self.lease.end(Verdict::Release, None)
     }
 
-    /// Extends the lease, which then ends `lease` from now.
+    /// Resets the lease to expire `lease` from now.
     ///
     /// # Errors
-    /// Fails if the lease is over.
+    /// Returns an error if the lease has expired.
     pub fn extend(&self, lease: Duration) -> Result<(), LeaseOver> {
         self.lease.extend(Some(lease))
     }
 
-    /// Sends `payload` to the response topic of the message, if there is one, and acknowledges the message. This
-    /// answers a [call](crate::Queue::call).
+    /// Sends `payload` to the message's response topic, if it has one, and acknowledges the message. Use this to reply
+    /// to a [call](crate::Queue::call).
     ///
     /// # Errors
-    /// Fails if the lease is over. The answer was sent nevertheless.
+    /// Returns an error if the lease has expired. The reply is still sent.
     pub fn reply(self, payload: impl AsRef<[u8]>) -> Result<Settled, LeaseOver> {
         crate::queue::request_reply::reply(&self.lease.place.queues, &self.envelope, payload.as_ref());
         self.ack()
     }
 
-    /// Returns the number of this attempt: 1, plus the number of times that the message has failed in this group.
+    /// Returns the attempt number. It starts at 1 and increases each time the message fails in this group.
     #[must_use]
     pub const fn attempt(&self) -> u32 {
         self.lease.attempts.number()
     }
 
-    /// Returns true if a consumer of the group may have seen the message before, and may even have handled it.
+    /// Returns `true` if a consumer in this group may already have received, or even processed, the message.
     #[must_use]
     pub const fn is_redelivered(&self) -> bool {
         self.is_doubtful || self.lease.attempts.is_redelivery()
     }
 
-    /// Returns true if another node may have delivered the message: on the other side of a cut, or before its death.
-    /// [`attempt`](Self::attempt) does not count that delivery.
+    /// Returns `true` if another node may have delivered the message, either during a network partition or before that
+    /// node failed. [`attempt`](Self::attempt) does not count such deliveries.
     #[must_use]
     pub const fn is_doubtful(&self) -> bool {
         self.is_doubtful
     }
 
-    /// Returns true if the message goes to the dead-letter queue should this attempt fail
-    /// ([`Definition::max_deliveries`](crate::Definition::max_deliveries)). In an at-most-once group, every attempt is
-    /// the last.
+    /// Returns `true` if the message will be dead-lettered if this attempt fails. See
+    /// [`Definition::max_deliveries`](crate::Definition::max_deliveries). Always `true` in an at-most-once group.
     #[must_use]
     pub fn is_last_attempt(&self) -> bool {
         if self.lease.id.is_none() {
@@ -462,9 +466,9 @@ impl Delivery {
         &self.lease.place.shared_queue.name
     }
 
-    /// Returns 16 bytes that tell this message from all others of its queue, also from those with equal contents. They
-    /// are the same at each delivery: after a restart, and at any node of a cluster. They change only when a lone node
-    /// becomes part of a cluster.
+    /// Returns a 16-byte value that uniquely identifies this message within its queue, even among messages with
+    /// identical content. It is stable across redeliveries, restarts and cluster nodes, and changes only when a
+    /// standalone node becomes part of a cluster.
     #[must_use]
     pub fn serial(&self) -> [u8; 16] {
         let position = self.lease.position.0;
@@ -478,7 +482,7 @@ impl Delivery {
         message_id.map_or(u128::from(position).to_le_bytes(), |message_id| message_id.to_bytes())
     }
 
-    /// Returns the message itself, which can be kept after the delivery is settled.
+    /// Returns the underlying message, which can be cloned and kept after the delivery is settled.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope

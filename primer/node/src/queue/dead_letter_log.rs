@@ -44,7 +44,7 @@ impl DeadLetterLog {
         }
         unsaid.quiet_until_ms = now_ms.saturating_add(QUIET_MS);
         drop(unsaid);
-        tracing::warn!(%queue, %group, reason, why, deliveries, "a message has gone to the dead letters");
+        tracing::warn!(?queue, ?group, reason, detail = why, deliveries, "moved message to dead-letter queue");
     }
 
     /// Logs the sums once the quiet time is over.
@@ -58,10 +58,10 @@ impl DeadLetterLog {
         let others = std::mem::take(&mut unsaid.others);
         drop(unsaid);
         for ((queue, reason), Sum { messages, why }) in sums {
-            tracing::warn!(%queue, reason, %why, messages, "messages have gone to the dead letters");
+            tracing::warn!(?queue, reason, detail = &*why, count = messages, "moved messages to dead-letter queue");
         }
         if others > 0 {
-            tracing::warn!(messages = others, "messages of other queues have gone to their dead letters");
+            tracing::warn!(count = others, "moved messages from other queues to their dead-letter queues");
         }
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn follow_definition(queues: &Arc<Queues>, cluster: &Cluster, name: &
         None => queues.registry.make(queues, name, definition).map(drop),
     };
     if let Err(error) = applied {
-        tracing::warn!("Cannot apply the definition of the queue {name:?} from another node: {error}");
+        tracing::warn!(queue = name, %error, "failed to apply queue definition from another node");
     }
 }
 
@@ -78,7 +78,11 @@ pub(crate) fn delete_everywhere(queues: &Arc<Queues>, name: &str) -> Result<usiz
             forget_older_half(&deleted);
         }
         if let Err(error) = deleted.set(name, tombstone.as_deref()) {
-            tracing::warn!("A node that is off can bring back the deleted queue {name:?}: {error}");
+            tracing::warn!(
+                queue = name,
+                %error,
+                "failed to record queue deletion; an offline node may recreate the queue"
+            );
         }
     }
     write_definition(queues, name, None);
@@ -101,11 +105,15 @@ pub(crate) fn follow_deletion(queues: &Arc<Queues>, name: &str) {
     });
     match (removed, queues.registry.get(name)) {
         (Ok(Some(_)), _) => {
-            tracing::info!("Deleted the queue {name:?}, as at another node");
+            tracing::info!(queue = name, "deleted queue because it was deleted on another node");
             renew_replica(queues, name);
         }
         (Ok(None), Some(queue)) if queue.state.lock().definition.local => {
-            tracing::warn!("The local queue {name:?} has messages here, and stays: purge it at each node before `rm`");
+            tracing::warn!(
+                queue = name,
+                hint = "purge the queue on every node before deleting it",
+                "local queue still has messages on this node; ignoring deletion from another node"
+            );
             let queues = queues.handle();
             if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                 // In a task, because the caller has locked `definition_order`.
@@ -126,7 +134,11 @@ fn write_definition(queues: &Arc<Queues>, name: &str, value: Option<&[u8]>) {
     } else if let Some(table) = queues.tables.find_shared(QUEUE_DEFINITIONS)
         && let Err(error) = table.set(name, value)
     {
-        tracing::warn!("The queue {name:?} can get its former definition when the node joins a cluster: {error}");
+        tracing::warn!(
+            queue = name,
+            %error,
+            "failed to record queue definition; it may revert when this node joins a cluster"
+        );
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
 /// use primer::Message;
 /// let queue = node.queue("readings")?;
 /// queue.push(Message::new("21.5").topic("kitchen").header("unit", "C").content_type("text/plain")).await?;
-/// let reading = queue.consume(1)?.next().await.expect("it is there");
+/// let reading = queue.consume(1)?.next().await.expect("node is running");
 /// let kept = reading.envelope().clone();
 /// reading.ack()?;
 /// assert_eq!((kept.topic(), kept.header("unit"), kept.content_type()), ("kitchen", Some("C"), Some("text/plain")));
@@ -47,7 +47,7 @@ impl Envelope {
         }
     }
 
-    /// Returns the topic to which the message was published. A message pushed without a topic has `$queue/NAME`.
+    /// Returns the topic that the message was published to, or `$queue/NAME` if it was pushed without one.
     #[must_use]
     pub fn topic(&self) -> &str {
         self.item.message.topic()
@@ -59,14 +59,14 @@ impl Envelope {
         self.item.message.payload()
     }
 
-    /// Returns the payload as text, if it is UTF-8.
+    /// Returns the payload as a string, or `None` if it is not valid UTF-8.
     #[must_use]
     pub fn text(&self) -> Option<&str> {
         std::str::from_utf8(self.payload()).ok()
     }
 
-    /// Deserializes the payload from JSON. If this fails, [reject](crate::Delivery::reject) the message with the error,
-    /// because another delivery would fail as well.
+    /// Deserializes the payload from JSON. If this fails, [reject](crate::Delivery::reject) the message, because
+    /// retrying would fail in the same way.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -74,7 +74,7 @@ impl Envelope {
     /// use primer::Message;
     /// let orders = node.queue("orders")?;
     /// orders.push(Message::json(&("pump", 7))?).await?;
-    /// let order = orders.consume(1)?.next().await.expect("it is there");
+    /// let order = orders.consume(1)?.next().await.expect("node is running");
     /// match order.json::<(String, u32)>() {
     ///     Ok((article, count)) => {
     ///         assert_eq!((&*article, count), ("pump", 7));
@@ -86,31 +86,31 @@ impl Envelope {
     /// ```
     ///
     /// # Errors
-    /// Fails if the payload is not JSON or does not match `T`.
+    /// Returns an error if the payload is not valid JSON or does not match `T`.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
         serde_json::from_slice(self.payload())
     }
 
-    /// Returns the position in the queue. Positions ascend and are never reused. A message received from a topic has
-    /// position 0.
+    /// Returns the message's position in its queue. Positions always increase and are never reused. Messages received
+    /// through a topic subscription have position 0.
     #[must_use]
     pub const fn position(&self) -> Position {
         self.position
     }
 
-    /// Returns the publishing time by the wall clock.
+    /// Returns the wall-clock time at which the message was published.
     #[must_use]
     pub fn published_at(&self) -> SystemTime {
         self.item.published_at()
     }
 
-    /// Returns the publishing time in milliseconds since 1970.
+    /// Returns the time at which the message was published, as Unix time in milliseconds.
     #[must_use]
     pub fn time_unix_ms(&self) -> u64 {
         self.item.time_unix_ms
     }
 
-    /// Returns the priority, 0 to 9.
+    /// Returns the priority, from 0 to 9.
     #[must_use]
     pub fn priority(&self) -> u8 {
         self.item.priority
@@ -122,25 +122,25 @@ impl Envelope {
         self.item.ordering_key()
     }
 
-    /// Returns the identifier for duplicate detection.
+    /// Returns the message ID used for deduplication.
     #[must_use]
     pub fn id(&self) -> Option<&[u8]> {
         self.item.id()
     }
 
-    /// Returns the publisher: a client identifier, or the name of a [`Publisher`](crate::Publisher).
+    /// Returns the publisher's client ID, or the name of the [`Publisher`](crate::Publisher) that sent the message.
     #[must_use]
     pub fn publisher(&self) -> Option<&str> {
         self.item.publisher.as_deref()
     }
 
-    /// Returns the user name of the publisher, if the message came over a protocol with user names.
+    /// Returns the publisher's username, if the message arrived over a protocol that has usernames.
     #[must_use]
     pub fn user(&self) -> Option<&str> {
         self.item.user.as_deref()
     }
 
-    /// Returns the publish options.
+    /// Returns the options that the message was published with.
     #[must_use]
     pub fn sent(&self) -> crate::message::item::Sent {
         self.item.sent
@@ -187,26 +187,26 @@ impl Envelope {
         })
     }
 
-    /// Returns the topic to which an answer is to be sent.
+    /// Returns the topic that replies should be sent to.
     #[must_use]
     pub fn response_topic(&self) -> Option<&str> {
         self.properties().response_topic()
     }
 
-    /// Returns the correlation data, by which the requester matches an answer to its request.
+    /// Returns the correlation data, which lets the requester match a reply to its request.
     #[must_use]
     pub fn correlation_data(&self) -> Option<&[u8]> {
         self.properties().correlation_data()
     }
 
-    /// Returns origin and reason of a dead letter; `None` for other messages.
+    /// Returns where a dead letter came from and why, or `None` if the message is not a dead letter.
     #[must_use]
     pub fn dead_letter(&self) -> Option<&DeadLetter> {
         self.item.dead()
     }
 
-    /// Returns the reason in words that a consumer gave when [rejecting](crate::Delivery::reject) the message, or that
-    /// a mapping rule gave. `None` unless the message is a dead letter.
+    /// Returns the reason given by the consumer that [rejected](crate::Delivery::reject) the message, or by a mapping
+    /// rule. Returns `None` if the message is not a dead letter.
     #[must_use]
     pub fn reject_reason(&self) -> Option<&str> {
         self.dead_letter()?;

@@ -21,8 +21,10 @@ use primer_core::{
 /// Shortest wait of a pull for messages that another node dispatches.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A group of consumers. Each group of a queue receives every message, and one consumer of the group handles it. A
-/// group exists until it is [removed](Self::remove), or has had no consumer for the time in
+/// A consumer group. Every group of a queue receives every message, and each message is handled by one consumer in the
+/// group.
+///
+/// A group exists until it is [removed](Self::remove) or has had no consumers for
 /// [`Definition::group_expiry`](crate::Definition::group_expiry).
 ///
 /// ```
@@ -30,9 +32,9 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// # let node = primer::Node::builder().start().await?;
 /// use primer::{GroupOptions, Mode, Order};
 /// let orders = node.queue("orders")?;
-/// let billing = orders.group("billing")?; // gets every message
+/// let billing = orders.group("billing")?; // receives every message
 /// let once = GroupOptions { mode: Mode::AtMostOnce, order: Order::Any };
-/// let screen = orders.group_with("screen", once, true)?; // and so does this one, each at most once
+/// let screen = orders.group_with("screen", once, true)?; // also receives them, at most once
 /// orders.push("7 pumps").await?;
 /// let pulled = billing.pull(10, std::time::Duration::from_secs(1)).await?;
 /// assert_eq!(pulled.len(), 1);
@@ -89,7 +91,7 @@ impl Group {
         &self.name
     }
 
-    /// Returns the state and statistics of the group; `None` if the group was removed.
+    /// Returns the group's status and statistics, or `None` if the group was removed.
     #[must_use]
     pub fn info(&self) -> Option<GroupInfo> {
         let state = self.shared_queue.state.lock();
@@ -102,40 +104,40 @@ impl Group {
         })
     }
 
-    /// Adds a consumer, which receives messages as they arrive, at most `prefetch` at a time.
+    /// Adds a consumer that receives messages as they arrive, with up to `prefetch` unsettled at a time.
     ///
     /// # Errors
-    /// Fails if the queue or the group no longer exists.
+    /// Returns an error if the queue or the group no longer exists.
     pub fn consume(&self, prefetch: u32) -> Result<Consumer, QueueError> {
         self.consume_with(ConsumeOptions::prefetch(prefetch))
     }
 
-    /// Adds a consumer with further options.
+    /// Adds a consumer with the given options.
     ///
     /// # Errors
-    /// Fails if the queue or the group no longer exists.
+    /// Returns an error if the queue or the group no longer exists.
     pub fn consume_with(&self, options: ConsumeOptions) -> Result<Consumer, QueueError> {
         self.place(ConsumeOptions { prefetch: options.prefetch.max(1), ..options }).map(Consumer::new)
     }
 
-    /// Adds an [exclusive](ConsumeOptions::is_exclusive) consumer that gets no messages. In a cluster, such a consumer
-    /// [is active](Consumer::is_active) at one node, and so elects a node for some work.
+    /// Adds an [exclusive](ConsumeOptions::is_exclusive) consumer that receives no messages. In a cluster, it is
+    /// [active](Consumer::is_active) on one node at a time, so it can be used for leader election.
     ///
     /// # Errors
-    /// Fails if the queue or the group no longer exists.
+    /// Returns an error if the queue or the group no longer exists.
     pub fn candidate(&self) -> Result<Consumer, QueueError> {
         self.place(ConsumeOptions { is_exclusive: true, ..ConsumeOptions::prefetch(0) }).map(Consumer::new)
     }
 
-    /// Takes up to `messages_max` messages. Waits up to `wait` for the first message, and returns an empty list if none
-    /// arrives.
+    /// Receives up to `messages_max` messages. Waits up to `wait` for the first one, and returns an empty vector if
+    /// none arrives.
     ///
     /// # Errors
-    /// Fails if the queue or the group no longer exists.
+    /// Returns an error if the queue or the group no longer exists.
     ///
     /// # Cancel safety
-    /// This method is cancel safe, except in an at-most-once group. Messages that were taken for a dropped future
-    /// return to the queue.
+    /// This method is cancel safe, except in an at-most-once group. If the future is dropped, any messages reserved for
+    /// it are returned to the queue.
     pub async fn pull(&self, messages_max: usize, wait: Duration) -> Result<Vec<Delivery>, QueueError> {
         let messages = u32::try_from(messages_max).unwrap_or(u32::MAX);
         let puller = self.puller()?;
@@ -167,8 +169,8 @@ impl Group {
         Ok(pulled)
     }
 
-    /// Removes the group and ends the streams of its consumers. Messages that only this group still needed are removed,
-    /// unless no other group exists.
+    /// Deletes the group and ends its consumers' streams. Messages needed only by this group are removed, unless it was
+    /// the queue's last group.
     pub fn remove(self) {
         let mut wakers = Vec::new();
         self.shared_queue.with(&self.queues, |state, _| {

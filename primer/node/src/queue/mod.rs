@@ -51,14 +51,14 @@ pub(crate) use self::{
 pub use crate::message::item::DeadLetter;
 pub use primer_core::queue::name::DEFAULT_GROUP;
 
-/// State and statistics of a group.
+/// The status and statistics of a consumer group.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// let jobs = node.queue("jobs")?;
 /// let worker = jobs.consume(1)?;
-/// let group = jobs.group("default")?.info().expect("it is there");
+/// let group = jobs.group("default")?.info().expect("group exists");
 /// assert_eq!((group.stats.consumers, group.stats.pending), (1, 0));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
@@ -69,6 +69,6 @@ pub struct GroupInfo {
     pub name: String,
     /// Delivery mode and order of the group.
     pub options: GroupOptions,
-    /// Statistics on messages and consumers.
+    /// Message and consumer counts.
     pub stats: GroupStats,
 }

@@ -4,7 +4,7 @@
 //! are written together. If the other queue refuses the message, it returns to the end of this queue. If the disk
 //! fails, the next start finds the message in its old place.
 
-/// Result of [`Queue::move_to`](crate::Queue::move_to).
+/// The result of [`Queue::move_to`](crate::Queue::move_to).
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -19,14 +19,14 @@
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Moved {
-    /// Number of messages moved to the other queue.
+    /// Number of messages moved to the target queue.
     pub moved: usize,
-    /// Number of messages that the other queue refused. Refused messages keep their place or return to the end of this
+    /// Number of messages refused by the target queue. They either keep their position or go to the back of the source
     /// queue.
     pub refused: usize,
-    /// Number of messages that could not be read. They stay in this queue.
+    /// Number of messages that could not be read. They remain in the source queue.
     pub unreadable: usize,
-    /// Number of dead letters whose consumer group no longer exists. They stay in this queue.
+    /// Number of dead letters whose consumer group no longer exists. They remain in the source queue.
     pub orphaned: usize,
 }
 

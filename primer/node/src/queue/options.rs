@@ -6,7 +6,7 @@ use primer_core::{queue::Credit, shares::TenantId};
 
 use crate::{clock::millis, definition::GroupDefinition};
 
-/// Options of a consumer.
+/// Options for creating a consumer.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -21,10 +21,10 @@ use crate::{clock::millis, definition::GroupDefinition};
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConsumeOptions {
-    /// Maximum number of unsettled messages, including those in the consumer's buffer; at least 1.
+    /// Maximum number of unsettled messages, including those in the consumer's buffer. The minimum is 1.
     pub prefetch: u32,
-    /// True if `prefetch` is only the upper bound. The consumer then begins with one message and holds about a second
-    /// of its work, unless the definition fixes the number.
+    /// Whether `prefetch` is only an upper bound. If so, the consumer starts with one message and adapts to hold about
+    /// one second of work, unless the queue's definition sets a fixed prefetch.
     pub is_adaptive: bool,
     /// True if an adaptive consumer answers each message explicitly. Such a worker does real work, whose time no
     /// earlier message predicts, so it holds one message unless the definition has a number. For frontends.
@@ -32,14 +32,16 @@ pub struct ConsumeOptions {
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
     pub is_explicit: bool,
-    /// Time for which the consumer may work on a message before another consumer gets it. The time begins when the
-    /// consumer has settled all earlier messages. `None` for the lease in the definition, or else one minute.
+    /// How long the consumer may work on a message before it is redelivered to another consumer. The timer starts once
+    /// the consumer has settled all earlier messages. If `None`, the lease from the queue's definition is used, or one
+    /// minute if there is none.
     pub lease: Option<Duration>,
-    /// True if the consumer may hold messages for as long as it exists, unless this struct or the queue's definition
-    /// sets a lease.
+    /// Whether the consumer may hold messages for its entire lifetime. Ignored if a lease is set here or in the queue's
+    /// definition.
     pub keeps_leases: bool,
-    /// True if, in a cluster, only the exclusive consumers of one node get the messages of the group. Those at other
-    /// nodes stand by, and take over when that node is lost. Each side of a network partition has an active node.
+    /// Whether the consumer is exclusive. In a cluster, only one node's exclusive consumers receive the group's
+    /// messages. Those on other nodes are on standby and take over if that node fails. During a network partition, each
+    /// side has an active node.
     pub is_exclusive: bool,
     /// User in whose share a group counts that is created for the consumer. For frontends.
     ///
@@ -49,10 +51,10 @@ pub struct ConsumeOptions {
 }
 
 impl ConsumeOptions {
-    /// Lease of a consumer if neither its options nor the definition have one.
+    /// The lease used if neither the consumer's options nor the queue's definition sets one.
     pub const LEASE: Duration = Duration::from_secs(60);
 
-    /// Returns options for `prefetch` messages at a time, with the queue's lease.
+    /// Creates options with the given prefetch and the queue's lease.
     #[must_use]
     pub const fn prefetch(prefetch: u32) -> Self {
         Self {

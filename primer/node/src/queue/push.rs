@@ -25,8 +25,7 @@ use crate::{
     store::{CommitId, QueueId, Store, Ticket, content},
 };
 
-/// Receipt for a pushed message. A receipt exists only once the message is as durable as the queue's definition
-/// promises.
+/// A receipt for a pushed message. It is issued only once the message is as durable as the queue's definition requires.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -52,21 +51,21 @@ impl Receipt {
         Self { position, is_duplicate }
     }
 
-    /// Returns the position in the queue. The receipt of a duplicate has the position of the first message.
+    /// Returns the message's position in the queue. For a duplicate, this is the position of the original.
     #[must_use]
     pub const fn position(&self) -> Position {
         self.position
     }
 
-    /// Returns true if the queue already knew the message's identifier. The queue then contains the message only once.
+    /// Returns `true` if the queue had already seen the message ID, in which case the message was not added again.
     #[must_use]
     pub const fn is_duplicate(&self) -> bool {
         self.is_duplicate
     }
 }
 
-/// Error of a message that was not accepted. Nothing was added to the queue, so the push may be retried. In a
-/// cluster, a message whose copies have failed may be delivered nevertheless.
+/// An error returned when a push fails. Nothing was added to the queue, so the push can be retried. In a cluster, a
+/// message that failed to replicate may still be delivered.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -74,7 +73,7 @@ impl Receipt {
 /// let queue = node.queue("jobs")?;
 /// node.shutdown(std::time::Duration::ZERO).await;
 /// let error = queue.push("too late").await.unwrap_err();
-/// assert_eq!(error.to_string(), "the queue \"jobs\" did not take the message: the node is stopping");
+/// assert_eq!(error.to_string(), "failed to push to queue \"jobs\": node is shutting down");
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -84,13 +83,22 @@ pub enum PushError {
     #[error(transparent)]
     Message(#[from] MessageError),
     /// The queue, the node or its disk refused the message.
-    #[error("the queue {queue:?} did not take the message: {why}")]
+    #[error("failed to push to queue {queue:?}: {why}")]
     Refused {
         /// Name of the queue.
         queue: Arc<str>,
-        /// Reason of the refusal.
+        /// Why the message was refused.
         why: Refused,
     },
+}
+
+impl primer_diagnostic::Hint for PushError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Message(_) => None,
+            Self::Refused { why, .. } => why.hint(),
+        }
+    }
 }
 
 /// Options with which a frontend offers a message to a queue.

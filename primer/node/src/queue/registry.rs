@@ -27,52 +27,57 @@ use crate::{
     store::Change,
 };
 
-/// Error of a queue that could not be created, changed or found. Nothing has changed.
+/// An error returned when a queue cannot be created, changed or found. Nothing has changed unless the variant says
+/// otherwise.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// let error = node.queue("a/+").unwrap_err().to_string();
-/// assert!(error.starts_with("\"a/+\" is no name of a queue: '+' cannot stand in a name"));
+/// assert!(error.starts_with("invalid queue name \"a/+\": name must not contain wildcards"));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum QueueError {
     /// The name is invalid.
-    #[error("{name:?} is no name of a queue: {why}")]
+    #[error("invalid queue name {name:?}: {why}")]
     Name {
-        /// The name.
+        /// The invalid name.
         name: String,
-        /// The rule that the name breaks.
+        /// Why the name is invalid.
         why: NameError,
     },
     /// The definition is invalid.
-    #[error("the definition of the queue {name:?} is wrong: {why}")]
+    #[error("invalid definition for queue {name:?}: {why}")]
     Definition {
         /// Name of the queue.
         name: String,
-        /// The field that is invalid.
+        /// Which field is invalid, and why.
         why: DefinitionError,
     },
-    /// A queue with this name exists, with another definition.
-    #[error("the queue {0:?} exists, with another definition")]
+    /// The queue already exists with a different definition.
+    #[error("queue {0:?} already exists with a different definition")]
     Exists(String),
     /// The queue does not exist.
-    #[error("there is no queue {0:?}")]
+    #[error("queue {0:?} not found")]
     Unknown(String),
-    /// In a cluster, the leader of the queue has not answered.
-    #[error(
-        "the queue is out of reach: the node that holds {0:?} has not answered, and may have done a part of the \
-             work. See `primer cluster status`, then look at the queue"
-    )]
+    /// The queue's leader did not respond. The operation may have been partially applied.
+    #[error("leader of queue {0:?} did not respond; the operation may have been partially applied")]
     OutOfReach(String),
     /// The node has reached the maximum number of queues.
-    #[error("the node has {0} queues and takes no more")]
+    #[error("queue limit reached ({0})")]
     TooMany(usize),
     /// The queue has reached the maximum number of groups.
-    #[error("a queue has at most {} groups", primer_core::limits::GROUPS_MAX)]
+    #[error("consumer group limit reached ({} per queue)", primer_core::limits::GROUPS_MAX)]
     TooManyGroups,
+}
+
+impl primer_diagnostic::Hint for QueueError {
+    fn hint(&self) -> Option<String> {
+        matches!(self, Self::OutOfReach(_))
+            .then(|| "check `primer cluster status`, then inspect the queue before retrying".to_owned())
+    }
 }
 
 /// Queues of a node. None of the locks is held while waiting for a queue's lock, except for `changes`, which is taken

@@ -27,16 +27,16 @@ pub(crate) struct Calls {
     next: AtomicU64,
 }
 
-/// Error of a call without an answer.
+/// An error returned when a call does not get a reply.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = primer::Node::builder().start().await?;
 /// use std::time::Duration;
 /// use primer::error::CallError;
-/// let soon = Duration::from_millis(10);
-/// let nobody = node.queue("jobs")?.call("are you there?", soon).await;
-/// assert_eq!(nobody.unwrap_err(), CallError::TimedOut(soon));
+/// let timeout = Duration::from_millis(10);
+/// let result = node.queue("jobs")?.call("are you there?", timeout).await;
+/// assert_eq!(result.unwrap_err(), CallError::TimedOut(timeout));
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -45,10 +45,19 @@ pub enum CallError {
     /// The queue did not accept the message.
     #[error(transparent)]
     Push(#[from] PushError),
-    /// No answer arrived in time. A consumer may have handled the message nevertheless. The message expires with the
-    /// call, unless it has a time to live of its own.
-    #[error("no answer came within {0:?}")]
+    /// No reply arrived in time, although a consumer may have processed the message. The message expires when the call
+    /// times out, unless it has its own time to live.
+    #[error("timed out after {0:?} waiting for a reply")]
     TimedOut(Duration),
+}
+
+impl primer_diagnostic::Hint for CallError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Push(error) => error.hint(),
+            Self::TimedOut(_) => None,
+        }
+    }
 }
 
 /// Registration of a waiting call. Dropping the registration removes the call.

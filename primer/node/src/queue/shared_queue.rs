@@ -536,7 +536,7 @@ impl SharedQueue {
                 Ok(true) if is_backlog => queues.replicator.count_merged(&self.name),
                 Ok(_) => {}
                 Err(why) => {
-                    tracing::debug!(queue = &*self.name, "Refused a copy: {why}");
+                    tracing::debug!(queue = &*self.name, error = %why, "rejected replicated message");
                     state.machine.page_out();
                     return state.replicated.iter_mut().for_each(|one| one.replica.refuse(now_ms));
                 }
@@ -715,7 +715,10 @@ impl SharedQueue {
                     }
                 }
                 None if one.is_unreadable => {
-                    tracing::warn!(queue = &*letter.queue, "a dead letter cannot be read now: the next start finds it");
+                    tracing::warn!(
+                        queue = &*letter.queue,
+                        "failed to read dead letter; will retry after the next restart"
+                    );
                 }
                 None => {
                     queues.services.drops.add(Reason::Damaged, 1);

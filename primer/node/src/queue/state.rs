@@ -880,7 +880,7 @@ impl QueueState {
     fn end_idle_group(&mut self, queue: &str, idle: Idle, now: SteadyTime) {
         let group = self.machine.groups().find(|(id, ..)| *id == idle.group).map_or("", |(_, name, _)| name);
         let hours = now.ms_since(idle.since) / 3_600_000;
-        tracing::info!(queue, group, "The group ends: it has had no consumer for {hours} hours");
+        tracing::info!(queue, group, idle_hours = hours, "removing idle consumer group");
         self.remove_group(idle.group, &mut Vec::new());
     }
 

@@ -303,7 +303,7 @@ impl NodeStorage {
             tracing::warn!(
                 user = victims.user,
                 limit_bytes,
-                "disk limit reached; evicting the largest user's oldest messages"
+                "disk limit reached; evicting oldest messages of the user with the highest usage"
             );
         }
         *last = Some(Eviction { at_ms: self.clock.now_ms(), user: victims.user });
@@ -355,9 +355,9 @@ impl NodeStorage {
         if is_hung != self.is_hung() {
             self.is_hung.set(is_hung);
             if is_hung {
-                tracing::error!("The disk has finished no write for seconds: check it");
+                tracing::error!(hint = "check the disk", "disk is stalled; no write has completed for several seconds");
             } else {
-                tracing::info!("The disk finishes writes again");
+                tracing::info!("disk is no longer stalled");
             }
         }
         is_hung

@@ -10,13 +10,13 @@ use tokio::task::AbortHandle;
 use super::{PutReceipt, Table, TableChange, TableError, Tables};
 use crate::cluster::NodeId;
 
-/// Receiver of the values of a [`Broadcast`]. A closure with the arguments of [`merge`](Self::merge) is one.
+/// Receives the values of a [`Broadcast`]. Implemented for closures with the same arguments as [`merge`](Self::merge).
 pub trait BroadcastHandler: Send + 'static {
-    /// Merges the value that a node has last sent for a key into the state of the program. `value` is `None` if the
-    /// node has withdrawn it. The function runs in a task of the runtime, and must not block.
+    /// Merges a node's latest value for a key into the application's state. `value` is `None` if the node withdrew it.
+    /// This method runs on an async task and must not block.
     ///
-    /// The handler gets the values of all nodes, also of the local one, and at first all that were sent before it was
-    /// set. It may not see a value that was replaced soon.
+    /// The handler receives values from all nodes, including this one, starting with those sent before it was
+    /// registered. A value that is quickly replaced may be skipped.
     fn merge(&mut self, from: NodeId, key: &str, value: Option<&[u8]>);
 }
 
@@ -26,11 +26,12 @@ impl<F: FnMut(NodeId, &str, Option<&[u8]>) + Send + 'static> BroadcastHandler fo
     }
 }
 
-/// Sender of values to the handlers with one name at all nodes. Dropping it ends the local handler.
+/// Sends values to the handlers registered under the same name on every node. Dropping it unregisters the local
+/// handler.
 ///
-/// In a [shared table](crate::Node::shared_table) the last write of a key wins. Here no node replaces the value of another,
-/// and the handler decides how the values add up. Counters and sets thus lose no change that was made during a cut.
-/// Values also reach nodes that are off, or join later. A broadcast has the limits of a table.
+/// In a [shared table](crate::Node::shared_table), the last write to a key wins. In a broadcast, each node has its own
+/// value and the handler decides how to combine them, so counters and sets do not lose updates made during a network
+/// partition. Values also reach nodes that are offline or join later. Broadcasts have the same limits as tables.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -72,7 +73,7 @@ impl Broadcast {
     /// Replaces this node's value for a key, or withdraws it if `value` is `None`.
     ///
     /// # Errors
-    /// Fails if the key or the value is too long, or if the broadcast is full.
+    /// Returns an error if the key or the value is too long, or if the broadcast is full.
     pub fn send(&self, key: &str, value: Option<&[u8]>) -> Result<PutReceipt, TableError> {
         self.table.set(&format!("{}/{key}", self.own), value)
     }

@@ -30,16 +30,16 @@ use crate::{
     },
 };
 
-/// Maximum number of bytes of a table's name.
+/// The maximum length of a table name, in bytes.
 pub const TABLE_NAME_BYTES_MAX: usize = 255;
-/// Maximum number of bytes of a key.
+/// The maximum length of a table key, in bytes.
 pub const TABLE_KEY_BYTES_MAX: usize = 1_024;
-/// Maximum number of bytes of a value.
+/// The maximum size of a table value, in bytes.
 pub const TABLE_VALUE_BYTES_MAX: usize = 1 << 19;
-/// Maximum number of bytes of all keys and values of a table.
+/// The maximum combined size of all keys and values in a table, in bytes.
 pub const TABLE_BYTES_MAX: usize = 8 << 20;
 
-/// A named map of small values in a node. Cheap to clone; all clones refer to the same table.
+/// A named key-value map for small values. Cheap to clone; all clones refer to the same table.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -75,20 +75,20 @@ struct Content {
     watchers: Vec<Weak<Mutex<Unread>>>,
 }
 
-/// [`Stream`] of the changes of a table, made by [`Table::watch`]. The stream does not end.
+/// A [`Stream`] of changes to a table, created by [`Table::watch`]. The stream never ends.
 #[derive(Debug)]
 pub struct TableWatcher {
     shared: Arc<Shared>,
     unread: Arc<Mutex<Unread>>,
 }
 
-/// Key of a table that has changed.
+/// A change to a table entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TableChange {
-    /// The key.
+    /// The key that changed.
     pub key: String,
-    /// Its present value; `None` if the entry was removed.
+    /// The current value, or `None` if the entry was removed.
     pub value: Option<Vec<u8>>,
 }
 
@@ -99,27 +99,27 @@ pub(crate) struct Tables {
     by_name: Mutex<BTreeMap<Box<str>, Arc<Shared>>>,
 }
 
-/// Error of an entry that was not set. Nothing has changed.
+/// An error returned when a table entry cannot be set. The table is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TableError {
     /// The key is empty or too long.
-    #[error("a key of a table has 1 to {TABLE_KEY_BYTES_MAX} bytes, and this one {0}")]
+    #[error("table key must be 1 to {TABLE_KEY_BYTES_MAX} bytes long, got {0}")]
     Key(usize),
     /// The value is too long.
-    #[error("a value of a table has at most {TABLE_VALUE_BYTES_MAX} bytes, and this one {0}")]
+    #[error("table value must be at most {TABLE_VALUE_BYTES_MAX} bytes long, got {0}")]
     Value(usize),
     /// The table is full.
-    #[error("the table {table:?} holds at most {TABLE_BYTES_MAX} bytes, and would have {bytes}")]
+    #[error("table {table:?} is full: {bytes} bytes would exceed the limit of {TABLE_BYTES_MAX}")]
     Full {
         /// Name of the table.
         table: Box<str>,
-        /// Bytes that the table would have with the entry.
+        /// The size in bytes that the table would have had with this entry.
         bytes: usize,
     },
 }
 
-/// Receipt for a changed entry. The change is visible in this process at once.
+/// A receipt for a table update. The update is visible in this process immediately.
 #[derive(Debug)]
 pub struct PutReceipt {
     services: Handle<Services>,
@@ -127,13 +127,13 @@ pub struct PutReceipt {
 }
 
 impl PutReceipt {
-    /// Waits until the change is durable. Returns at once for a node in memory.
+    /// Waits until the update is durable. Returns immediately if the node has no data directory.
     ///
     /// # Errors
-    /// Fails if the disk did not take the change. A restart can then undo the change.
+    /// Returns an error if the write to disk failed. The update may then be lost on restart.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future ends only the wait.
+    /// This method is cancel safe. Dropping the future only stops waiting.
     pub async fn durable(self) -> Result<(), DiskError> {
         match (self.commit, self.services.storage()) {
             (Some(commit), Some(storage)) => storage.store().durable(commit).await,
@@ -256,13 +256,13 @@ impl Table {
         &self.shared.name
     }
 
-    /// Returns the value of a key.
+    /// Returns the value for a key, or `None` if there is no such entry.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<Vec<u8>> {
         self.shared.content.lock().entries.get(key).map(|value| value.to_vec())
     }
 
-    /// Returns the entries whose keys begin with `prefix`, in the order of their keys.
+    /// Returns the entries whose keys start with `prefix`, sorted by key.
     #[must_use]
     pub fn entries(&self, prefix: &str) -> Vec<(String, Vec<u8>)> {
         let content = self.shared.content.lock();
@@ -271,8 +271,8 @@ impl Table {
         all.map(|(key, value)| (key.to_string(), value.to_vec())).collect()
     }
 
-    /// Returns the present entries whose keys begin with `prefix`, and then their changes, by this node or by others.
-    /// A watcher that is slower than the changes gets the last value of each key.
+    /// Watches the keys that start with `prefix`. The watcher yields the current entries, followed by changes made on
+    /// any node. A watcher that falls behind sees only the latest value of each key.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -297,7 +297,7 @@ impl Table {
     /// Sets the value of a key, or removes the entry if `value` is `None`.
     ///
     /// # Errors
-    /// Fails if the key or the value is too long, or if the table is full.
+    /// Returns an error if the key or the value is too long, or if the table is full.
     pub fn set(&self, key: &str, value: Option<&[u8]>) -> Result<PutReceipt, TableError> {
         self.check(key, value)?;
         self.take_in(key, value);
@@ -322,10 +322,10 @@ impl Table {
 }
 
 impl TableWatcher {
-    /// Returns the next change.
+    /// Waits for the next change.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: no change is lost if the future is dropped.
+    /// This method is cancel safe. No change is lost if the future is dropped.
     pub async fn next(&mut self) -> TableChange {
         std::future::poll_fn(|cx| self.poll_change(cx)).await
     }

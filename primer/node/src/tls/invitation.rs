@@ -25,7 +25,7 @@ pub struct Invitation {
 
 /// Error of a text that is no invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("an invitation is SECRET@HOST or SECRET@HOST,HOST, and the secret has at least {SECRET_CHARS_MIN} characters")]
+#[error("invitation must be SECRET@HOST[,HOST...], with a secret of at least {SECRET_CHARS_MIN} characters")]
 pub struct NoInvitation;
 
 impl FromStr for Invitation {

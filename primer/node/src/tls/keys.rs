@@ -42,17 +42,22 @@ pub(super) const PROOF_BYTES: usize = 32;
 /// Label of the value that binds a proof to its connection.
 const LABEL: &[u8] = b"EXPORTER-primer-cluster";
 
-/// Secret that all nodes of a cluster share.
+/// The secret shared by all nodes in a cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
-/// A secret that is too short: others could find it by trying.
+/// An error returned when a secret is short enough to be guessed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "a cluster's secret has at least {SECRET_CHARS_MIN} characters, and this one {0}: \
-     `primer cluster create --offline` makes one"
-)]
+#[error("cluster secret must be at least {SECRET_CHARS_MIN} characters long, got {0}")]
 pub struct ShortSecret(usize);
+
+const GENERATE_SECRET: &str = "generate a secret with `primer cluster create --offline`";
+
+impl primer_diagnostic::Hint for ShortSecret {
+    fn hint(&self) -> Option<String> {
+        Some(GENERATE_SECRET.to_owned())
+    }
+}
 
 /// Minimum length of a secret in characters.
 pub const SECRET_CHARS_MIN: usize = 16;
@@ -60,25 +65,31 @@ pub const SECRET_CHARS_MIN: usize = 16;
 /// Secrets that Primer's guides and samples have shown.
 const PUBLISHED: [&str; 3] = ["a-long-random-secret", "d4uv28uefsdkybmt9tphjw3tah", "a-secret-for-one-short-trial"];
 
-/// A secret that anybody can read in Primer's documentation.
+/// An error returned for the example secret from Primer's documentation, which is not safe to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this secret is the published example: `primer cluster create --offline` makes one of your own")]
+#[error("cluster secret must not be the example from the documentation")]
 pub struct PublishedSecret;
 
+impl primer_diagnostic::Hint for PublishedSecret {
+    fn hint(&self) -> Option<String> {
+        Some(GENERATE_SECRET.to_owned())
+    }
+}
+
 impl Secret {
-    /// Checks a secret.
+    /// Creates a secret from a string.
     ///
     /// # Errors
-    /// Fails if the secret is too short.
+    /// Returns an error if the secret is too short.
     pub fn new(text: &str) -> Result<Self, ShortSecret> {
         let chars = text.chars().count();
         if chars < SECRET_CHARS_MIN { Err(ShortSecret(chars)) } else { Ok(Self(text.to_owned())) }
     }
 
-    /// Creates a secret of 26 characters with 130 random bits.
+    /// Generates a random 26-character secret with 130 bits of entropy.
     ///
     /// # Errors
-    /// Fails if the system provides no random bytes.
+    /// Returns an error if the operating system's random number generator fails.
     pub fn generate() -> std::io::Result<Self> {
         const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
         let mut bytes = [0; 26];
@@ -86,16 +97,16 @@ impl Secret {
         Ok(Self(bytes.iter().map(|byte| char::from(LETTERS[usize::from(byte % 32)])).collect()))
     }
 
-    /// Checks a secret that an operator has given.
+    /// Checks that a user-supplied secret is not the example from the documentation.
     ///
     /// # Errors
-    /// Fails if the secret is from the documentation.
+    /// Returns an error if it is the example secret.
     pub fn check_unpublished(&self) -> Result<(), PublishedSecret> {
         let is_published = PUBLISHED.iter().any(|one| one.eq_ignore_ascii_case(self.reveal().trim()));
         if is_published || self.reveal().starts_with("REPLACE-WITH-") { Err(PublishedSecret) } else { Ok(()) }
     }
 
-    /// Returns the secret, for a line that is shown to the operator.
+    /// Returns the secret as plain text, for example to build a join string.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
@@ -212,7 +223,7 @@ impl ServerCertVerifier for AnyKey {
         _key: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not offered".to_owned()))
+        Err(Error::General("TLS 1.2 is not supported".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -253,7 +264,7 @@ impl ClientCertVerifier for AnyKey {
         _key: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not offered".to_owned()))
+        Err(Error::General("TLS 1.2 is not supported".to_owned()))
     }
 
     fn verify_tls13_signature(

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use primer_diagnostic::Diagnostic;
 use rustls::pki_types::ServerName;
 use socket2::{Domain, Socket, Type};
 use tokio::{
@@ -24,7 +25,7 @@ use super::{
     keys::{NodeKey, PROOF_BYTES, Secret, binding_of, node_of},
 };
 use crate::{
-    cluster::{ACCEPT_PAUSE, NodeId, OWN_TABLE, Opening, PeerStream, Transport},
+    cluster::{ACCEPT_PAUSE, NodeId, OWN_TABLE, Opening, PeerStream, Transport, hint_of},
     node::Node,
 };
 
@@ -107,23 +108,25 @@ impl TlsTransport {
     /// Looks for a node of the cluster at any of the addresses.
     ///
     /// # Errors
-    /// Returns a sentence for people about the last address.
-    pub async fn find_any(&self, addresses: &[String]) -> Result<(), String> {
+    /// Returns the error for the last address.
+    pub async fn find_any(&self, addresses: &[String]) -> Result<(), Diagnostic> {
         let mut last = String::new();
         for address in addresses {
             let why = match timeout(HANDSHAKE_TIMEOUT, self.dial(address)).await {
-                Ok(Ok(peer)) if peer.node == self.node() => "that is this broker itself".to_owned(),
+                Ok(Ok(peer)) if peer.node == self.node() => "address belongs to this broker".to_owned(),
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "no answer".to_owned(),
+                Err(_) => "connection timed out".to_owned(),
             };
-            last = format!("there is no node of this cluster at {address}: {why}");
+            last = format!("failed to connect to a cluster node at {address}: {why}");
         }
-        Err(format!("{last}. Check that the other box runs, and compare the line with `primer cluster invite` there"))
+        let hint = "check that the other node is running, and compare the invitation with the output of \
+                    `primer cluster invite` on that node";
+        Err(Diagnostic::new(last).with_hint(hint))
     }
 
     /// Returns the refusal of the secret, if any node answers and none takes it.
-    pub async fn find_refusal(&self, addresses: &[String]) -> Option<io::Error> {
+    pub async fn find_refusal(&self, addresses: &[String]) -> Option<Diagnostic> {
         let mut refusal = None;
         for address in addresses {
             match timeout(HANDSHAKE_TIMEOUT, self.dial(address)).await {
@@ -132,7 +135,7 @@ impl TlsTransport {
                 _ => {}
             }
         }
-        refusal
+        refusal.map(|error| Diagnostic { message: error.to_string(), hint: hint_of(&error) })
     }
 
     /// Returns the address of the last node that this one has dialled, and that has refused its secret.
@@ -204,10 +207,11 @@ fn key_of(node: &Node) -> io::Result<NodeKey> {
     if let Some(known) = table.get(KEY_ENTRY).and_then(|bytes| NodeKey::read(&bytes)) {
         return Ok(known);
     }
-    let bytes = NodeKey::generate().ok_or_else(|| io::Error::other("the system gives no random bytes"))?;
+    let bytes =
+        NodeKey::generate().ok_or_else(|| io::Error::other("failed to get random bytes from the operating system"))?;
     // The next commit makes the row durable.
     let _ = table.set(KEY_ENTRY, Some(&bytes)).map_err(io::Error::other)?;
-    NodeKey::read(&bytes).ok_or_else(|| io::Error::other("the new key cannot be used"))
+    NodeKey::read(&bytes).ok_or_else(|| io::Error::other("failed to load generated node key"))
 }
 
 async fn run(listener: TcpListener, ends: Arc<Ends>, accepted: mpsc::Sender<PeerStream>) {
@@ -217,7 +221,7 @@ async fn run(listener: TcpListener, ends: Arc<Ends>, accepted: mpsc::Sender<Peer
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::debug!("The cluster port cannot accept a connection: {error}");
+                tracing::debug!(%error, "failed to accept cluster connection");
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -229,7 +233,7 @@ async fn run(listener: TcpListener, ends: Arc<Ends>, accepted: mpsc::Sender<Peer
             match timeout(HANDSHAKE_TIMEOUT, ends.welcome(stream)).await {
                 Ok(Ok(peer)) => drop(accepted.send(peer).await),
                 Ok(Err(error)) => refusals.tell(address, &error),
-                Err(_) => tracing::debug!("{address} has not finished its handshake at the cluster port"),
+                Err(_) => tracing::debug!(peer = %address, "cluster handshake timed out"),
             }
         });
         handshakes.retain(|handshake| !handshake.is_finished());
@@ -250,14 +254,15 @@ impl Refusals {
         let mut last = self.0.lock();
         if let Some((told_at, more)) = last.as_mut().filter(|(told_at, _)| told_at.elapsed() < TELL_INTERVAL) {
             *more += 1;
-            tracing::debug!(?told_at, "Refused a connection from {address} to the cluster port: {error}");
+            tracing::debug!(peer = %address, %error, ?told_at, "rejected cluster connection");
             return;
         }
         let more = last.map_or(0, |(_, more)| more);
         *last = Some((Instant::now(), 0));
         drop(last);
-        let before = if more > 0 { format!(" ({more} others since the last message)") } else { String::new() };
-        tracing::warn!("Refused a connection from {address} to the cluster port: {error}{before}");
+        let suppressed = (more > 0).then_some(more);
+        let hint = hint_of(error);
+        tracing::warn!(peer = %address, %error, suppressed, hint, "rejected cluster connection");
     }
 }
 
@@ -329,7 +334,8 @@ async fn read_proof<'s>(
 }
 
 fn wrong_secret() -> io::Error {
-    let why = "the other node has another secret: `primer cluster invite` at a member prints the present one";
+    let why = Diagnostic::new("cluster secret mismatch")
+        .with_hint("run `primer cluster invite` on a cluster member to print the current secret");
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
@@ -378,7 +384,7 @@ mod tests {
         let here = start("a secret of the cluster");
         let there = start("a secret of another one");
         let error = here.dial(&there.address().to_string()).await.unwrap_err();
-        assert!(error.to_string().contains("another secret"), "{error}");
+        assert!(error.to_string().contains("cluster secret mismatch"), "{error}");
     }
 
     #[test]
@@ -390,7 +396,7 @@ mod tests {
 
     #[test]
     fn a_short_secret_is_refused() {
-        assert!(Secret::new("1234").unwrap_err().to_string().contains("at least 16 characters, and this one 4"));
+        assert!(Secret::new("1234").unwrap_err().to_string().contains("at least 16 characters long, got 4"));
         let [a, b] = [(); 2].map(|()| Secret::generate().unwrap());
         assert!(a != b && Secret::new(a.reveal()).is_ok());
         assert_eq!(format!("{a:?}"), "Secret");

@@ -14,16 +14,16 @@ pub(crate) const FORMAT: u8 = 6;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SegmentError {
     /// The file has reached its maximum length. The next segment takes over.
-    #[error("the segment is full")]
+    #[error("segment is full")]
     Bound,
     /// The disk is full.
-    #[error("the disk is full")]
+    #[error("disk is full")]
     DiskFull,
     /// Another version has written the segment.
-    #[error("the format is {found}, and this version of Primer reads only format {FORMAT}")]
+    #[error("unsupported storage format {found} (expected {FORMAT})")]
     UnknownFormat { found: u8 },
     /// The new segment was created, but may be missing after a crash. The previous segment must not grow any more.
-    #[error("a new segment may or may not be there: {0}")]
+    #[error("new segment may not be durable: {0}")]
     Unsure(io::Error),
     /// A read, write or sync has failed. That says nothing about the content of the file.
     #[error("{0}")]
@@ -36,7 +36,7 @@ pub(crate) enum SegmentError {
 impl SegmentError {
     /// Returns the error for a row that is damaged, or missing where it was written.
     pub(crate) fn damaged_row() -> Self {
-        Self::Failed("a row is damaged".to_owned())
+        Self::Failed("corrupt row".to_owned())
     }
 }
 
@@ -66,9 +66,7 @@ impl<E: Into<redb::Error>> From<E> for Failure {
             passing @ (redb::Error::PreviousIo | redb::Error::DatabaseAlreadyOpen) => {
                 SegmentError::Io(passing.to_string())
             }
-            redb::Error::Corrupted(detail) => {
-                SegmentError::Failed(format!("its pages are not as they were written (redb: {detail})"))
-            }
+            redb::Error::Corrupted(detail) => SegmentError::Failed(format!("corrupt pages (redb: {detail})")),
             other => SegmentError::Failed(other.to_string()),
         })
     }
@@ -90,7 +88,7 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, Failure>) -> Result<T,
         Err(panic) => {
             let says = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
             let says = says.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
-            Err(SegmentError::Failed(format!("redb gave up: {says}")))
+            Err(SegmentError::Failed(format!("redb panicked: {says}")))
         }
     }
 }

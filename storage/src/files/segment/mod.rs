@@ -325,16 +325,16 @@ impl Opener {
             let first = table.get(0)?.map(|row| row.value().to_vec());
             Ok(first)
         })?;
-        let bytes = bytes.ok_or_else(|| SegmentError::Failed("it does not say what it is".to_owned()))?;
+        let bytes = bytes.ok_or_else(|| SegmentError::Failed("segment header is missing".to_owned()))?;
         let body = record::read_about(&bytes, About::salt_of);
-        let body = body.ok_or_else(|| SegmentError::Failed("what it says of itself is damaged".to_owned()))?;
+        let body = body.ok_or_else(|| SegmentError::Failed("segment header is corrupt".to_owned()))?;
         match About::decode(body) {
             Ok(Some(about)) => {
                 let seal = Seal::new(about.salt);
                 size.bound.store(self.bound(about.parts), Relaxed);
                 Ok(Segment { about, seal, file: File::Open(database), size })
             }
-            Ok(None) => Err(SegmentError::Failed("what it says of itself makes no sense".to_owned())),
+            Ok(None) => Err(SegmentError::Failed("segment header is invalid".to_owned())),
             Err(found) => Err(SegmentError::UnknownFormat { found }),
         }
     }
@@ -394,7 +394,7 @@ impl Segment {
         match &self.file {
             File::Open(handle) => Ok(Arc::clone(handle)),
             File::Sealed(sealed) => sealed.handle().map_err(Failure),
-            File::Salvaged(_) => Err(Failure(SegmentError::Failed("it is closed".to_owned()))),
+            File::Salvaged(_) => Err(Failure(SegmentError::Failed("segment is closed".to_owned()))),
         }
     }
 

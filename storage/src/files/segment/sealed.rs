@@ -86,7 +86,7 @@ impl Drop for Handle {
             Ok(())
         };
         if let Err(error) = guarded(close) {
-            tracing::warn!(%error, "a segment was not closed");
+            tracing::warn!(%error, "failed to close segment");
         }
     }
 }

@@ -125,7 +125,7 @@ impl Cleaner {
         let step = match cleaning.next(&segment, &stream.state) {
             Ok(step) => step,
             Err(error) => {
-                tracing::warn!(%error, number, "a segment cannot be read to be cleaned");
+                tracing::warn!(segment = number, %error, "failed to read segment for compaction");
                 *self.clean_failures.entry(number).or_default() += 1;
                 stream.shared.report_error(number, &error);
                 return false;
@@ -156,7 +156,7 @@ impl Cleaner {
             }
             Ok(()) => self.cleaning = step.next,
             Err(error) => {
-                tracing::warn!(%error, number, "a segment could not be cleaned");
+                tracing::warn!(segment = number, %error, "failed to compact segment");
                 if matches!(error, SegmentError::DiskFull) {
                     // A cleaning that fits into the reserve is cheap to repeat, and may be the only way to make room.
                     let cost = stream.ledger.cost(number);

@@ -375,9 +375,9 @@ impl Writer {
             }
             Err(error) => {
                 if messages > 0 {
-                    tracing::error!(%error, messages, "a commit failed; its messages are refused");
+                    tracing::error!(count = messages, %error, "commit failed; rejecting messages");
                 } else {
-                    tracing::debug!(%error, "a commit failed; its changes come with a later one");
+                    tracing::debug!(%error, "commit failed; deferring changes to the next commit");
                 }
                 Stats::add(&self.stream.shared.stats.failed_commits, 1);
                 prepared.withdraw(&mut self.stream.ledger);
@@ -434,7 +434,7 @@ impl Writer {
         }
         if let Err(error) = said.and_then(|()| self.stream.active()?.confirm_last_commit()) {
             let is_synced = self.stream.journal.sync().is_ok();
-            tracing::warn!(%error, is_synced, "the store was not closed cleanly");
+            tracing::warn!(%error, is_synced, "failed to close store cleanly");
             self.stream.shared.close_error.get_or_init(|| DiskError::of(&error));
         }
         self.stream.shared.set_error(DiskError::Closed);
@@ -491,7 +491,8 @@ impl Writer {
         stream.shared.stats.taken_bytes.store(taken, Ordering::Relaxed);
         stream.shared.stats.live_records.store(live.records, Ordering::Relaxed);
         let room_bytes = stream.ledger.weight().row_bytes_of(usable.saturating_sub(taken));
-        let full_in = self.forecast.update(stream.now, live.bytes, room_bytes);
+        let staged: u64 = stream.shared.staging_queues.lock().iter().map(|queue| stream.ledger.bytes_of(*queue)).sum();
+        let full_in = self.forecast.update(stream.now, live.bytes.saturating_sub(staged), room_bytes);
         *stream.shared.stats.full_in.lock() = full_in;
         self.forecast_at = full_in.map(|_| stream.now + FORECAST_INTERVAL);
     }
@@ -562,8 +563,8 @@ impl Writer {
                 self.stream.active = None;
             }
             match self.stream.open_anew(number) {
-                Ok(()) => tracing::debug!(number, "a segment was opened anew"),
-                Err(error) => tracing::warn!(number, %error, "a segment cannot be read"),
+                Ok(()) => tracing::debug!(segment = number, "reopened segment"),
+                Err(error) => tracing::warn!(segment = number, %error, "failed to reopen segment"),
             }
         }
         self.tend();
@@ -573,7 +574,7 @@ impl Writer {
     fn come_back(&mut self) {
         self.stream.drop_dead();
         if let Err(error) = self.stream.reopen() {
-            tracing::debug!(%error, "the segment that was written does not open yet");
+            tracing::debug!(%error, "failed to reopen active segment");
         }
         match self.stream.checkpoint(&mut Prepared::empty(self.stream.next_sequence)) {
             Ok(()) => {
@@ -581,7 +582,7 @@ impl Writer {
                 self.tend();
             }
             Err(error) => {
-                tracing::debug!(%error, "the disk does not take writes yet");
+                tracing::debug!(%error, "disk is still not writable");
                 if matches!(error, SegmentError::Bound) {
                     self.evictor.start(&self.stream); // nothing else frees space
                 }
@@ -594,8 +595,8 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!("the store's writer has panicked: nothing is written any more");
-            let error = DiskError::Failed("the store's writer has panicked".to_owned());
+            tracing::error!("storage writer panicked; no further data will be written");
+            let error = DiskError::Failed("storage writer panicked".to_owned());
             self.stream.shared.close_error.get_or_init(|| error.clone());
             self.stream.shared.set_error(error);
             self.stream.shared.set_health(Health::DiskFailed);

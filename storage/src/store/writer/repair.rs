@@ -99,7 +99,7 @@ impl Repairer {
             return Some(number);
         }
         if !is_corrupt {
-            tracing::debug!(number, "no bad page was found; the segment is opened anew");
+            tracing::debug!(segment = number, "no corrupt pages found; reopening segment");
             stream.shared.symptoms.lock().remove(&number);
             stream.reopen_at = None; // readers have waited long enough
         }
@@ -134,7 +134,7 @@ fn leave_damaged(stream: &mut Stream) -> bool {
 /// Lets readers use the sound rows of a damaged segment.
 fn use_index(stream: &mut Stream, number: u64, index: RowIndex) {
     let file = name_of(number);
-    tracing::error!("The file {file} of the store is damaged. Its intact records are saved. Replace the disk");
+    tracing::error!(file, hint = "replace the disk", "store file is corrupt; salvaging intact records");
     let about = stream.about(number, stream.ledger.range(number).start, &[]);
     let segment = Segment::of_index(about, index);
     stream.shared.segments.write().insert(number, Arc::new(segment));

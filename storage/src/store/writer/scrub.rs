@@ -188,7 +188,7 @@ fn finish_summary(stream: &mut Stream, cleaner: &Cleaner, segment: &Segment, sum
     match stream.sync_releases().and_then(|()| summary::write(&stream.opener, number, &bytes)) {
         Ok(()) => stream.add_summary(number, directory),
         Err(error) => {
-            tracing::debug!(number, %error, "failed to write summary");
+            tracing::debug!(segment = number, %error, "failed to write segment summary");
             stream.remove_summary(number);
             stream.summary_lens.insert(number, 0);
             disk::remove(&*stream.opener.disk, &summary::name_of(number));

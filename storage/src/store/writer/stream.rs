@@ -55,8 +55,8 @@ const READER_PAUSES: usize = 2000;
 
 const READER_PAUSE: Duration = Duration::from_millis(1);
 
-const NO_ROOM: &str = "the store needs the room of old files that the backup has not read yet: download faster, try \
-                       again with less traffic, or raise the disk limit";
+const NO_ROOM: &str = "backup aborted to free disk space held by segments that it had not read yet (hint: use a \
+                       faster connection, retry when there is less traffic, or raise the disk limit)";
 
 /// Files of a running store, as its writer has them.
 pub(crate) struct Stream {
@@ -189,7 +189,7 @@ impl Stream {
         if self.suits_journal(prepared) {
             match self.write_to_journal(prepared, must_sync) {
                 Ok(()) => return Ok(()),
-                Err(error) => tracing::warn!(%error, "the journal has failed; the commit goes to a segment"),
+                Err(error) => tracing::warn!(%error, "failed to write to journal; committing directly to segment"),
             }
         }
         if prepared.cost <= JOURNAL_COMMIT_BYTES_MAX {
@@ -243,7 +243,7 @@ impl Stream {
                     return Err(error);
                 }
                 // The active segment stays in use while its file has room.
-                Err(error) => tracing::debug!(%error, "the next segment cannot be begun"),
+                Err(error) => tracing::debug!(%error, "failed to create next segment"),
             }
         }
         if self.is_ahead {
@@ -264,7 +264,7 @@ impl Stream {
                 self.drop_dead();
                 return self.rotate(prepared);
             }
-            tracing::warn!(%error, "a commit failed; opening the segment anew");
+            tracing::warn!(%error, "commit failed; reopening segment");
             if matches!(error, SegmentError::DiskFull) {
                 self.drop_dead();
             }
@@ -344,7 +344,7 @@ impl Stream {
         if self.retry_at.is_none()
             && let Err(error) = self.active().and_then(Segment::confirm_last_commit)
         {
-            tracing::debug!(%error, "the last commit of the full segment stays unconfirmed");
+            tracing::debug!(%error, "failed to confirm last commit of full segment");
         }
         self.end_checkpoint(prepared);
         // A start applies the deltas to the snapshot once more. They would undo the changes of a later commit that has
@@ -369,7 +369,7 @@ impl Stream {
         self.is_doubtful = false;
         self.failed_syncs = self.shared.stats.failed_syncs.load(Ordering::Relaxed);
         self.on_checkpoint(prepared, weight);
-        tracing::debug!(number, base, "a segment begins");
+        tracing::debug!(segment = number, base, "created segment");
         // After a failure, the next change tries again.
         let _ = self.list(&[]);
         Ok(())
@@ -408,7 +408,7 @@ impl Stream {
     }
 
     pub(super) fn active(&self) -> Result<&Segment, SegmentError> {
-        self.active.as_deref().ok_or_else(|| SegmentError::Io("the segment is not open".to_owned()))
+        self.active.as_deref().ok_or_else(|| SegmentError::Io("segment is not open".to_owned()))
     }
 
     /// Syncs the journal. A record may be dead only because a commit without a sync has replaced it.
@@ -483,7 +483,7 @@ impl Stream {
         let cost: u64 = drafts.iter().map(Draft::cost).sum();
         let changes_len: usize = drafts.iter().map(|draft| draft.changes_len).sum();
         if changes_len as u64 > self.shared.options.load().draft_cost_max() {
-            tracing::error!(changes_len, "changes that no segment has room for are refused");
+            tracing::error!(size_bytes = changes_len, "changes exceed the maximum commit size; rejecting them");
             self.shared.set_error(DiskError::TooLarge);
             drafts.iter_mut().for_each(Draft::refuse);
             return true;
@@ -501,7 +501,7 @@ impl Stream {
         let has_no_room = self.reserve.lacks_room() || (needs_next && self.free_slots() <= SEGMENTS_RESERVED);
         let is_refused = is_too_large || has_no_room;
         if is_refused {
-            tracing::warn!(cost, is_too_large, "messages are refused: there is no room for them");
+            tracing::warn!(size_bytes = cost, is_too_large, "not enough storage space; rejecting messages");
             self.shared.set_error(match (is_too_large, self.reserve.lacks_room()) {
                 (true, _) => DiskError::TooLarge,
                 (false, true) => DiskError::Full,
@@ -613,9 +613,12 @@ impl Stream {
             let budget_bytes = self.shared.options.load().budget_bytes;
             match self.begin_next() {
                 Ok(()) => {
-                    tracing::warn!(budget_bytes, "the files are of a larger budget: what is in them moves or goes");
+                    tracing::warn!(
+                        limit_bytes = budget_bytes,
+                        "segments are too large for the disk limit; compacting or evicting their contents"
+                    );
                 }
-                Err(error) => tracing::debug!(%error, "the next segment cannot be begun"), // the next commit retries
+                Err(error) => tracing::debug!(%error, "failed to create next segment"), // the next commit retries
             }
         }
     }
@@ -661,12 +664,12 @@ impl Stream {
             return; // the deltas in these segments may be needed to rebuild the state
         }
         if let Err(error) = self.sync_releases() {
-            tracing::warn!(?numbers, %error, "segments that are not wanted stay: the journal cannot be synced");
+            tracing::warn!(segments = ?numbers, %error, "failed to sync journal; keeping obsolete segments");
             return;
         }
         // Update the manifest first: a listed segment without a file counts as missing.
         if let Err(error) = self.list(numbers) {
-            tracing::warn!(?numbers, %error, "segments that are not wanted stay: the list of them cannot be written");
+            tracing::warn!(segments = ?numbers, %error, "failed to write manifest; keeping obsolete segments");
             return;
         }
         for number in numbers {
@@ -682,13 +685,13 @@ impl Stream {
             self.shared.indexes.lock().in_memory.remove(number);
             self.remove_summary(*number);
             match self.opener.disk.remove(&name_of(*number)) {
-                Ok(()) => tracing::debug!(number, "a segment is gone"),
-                Err(error) => tracing::warn!(number, %error, "a segment that is not wanted cannot be removed"),
+                Ok(()) => tracing::debug!(segment = number, "removed segment"),
+                Err(error) => tracing::warn!(segment = number, %error, "failed to remove obsolete segment"),
             }
         }
         self.reserve.room_was_made(self.now);
         if let Err(error) = self.opener.disk.sync() {
-            tracing::warn!(%error, "segments that are not wanted may be there again after a crash");
+            tracing::warn!(%error, "failed to sync data directory; obsolete segments may reappear after a crash");
         }
     }
 
@@ -707,7 +710,7 @@ impl Stream {
         if self.summary_lens.remove(&number).is_some_and(|len| len > 0)
             && let Err(error) = self.opener.disk.remove(&summary::name_of(number))
         {
-            tracing::debug!(number, %error, "a summary cannot be removed");
+            tracing::debug!(segment = number, %error, "failed to remove segment summary");
         }
     }
 
@@ -795,9 +798,9 @@ impl Stream {
         self.retry_at = None;
         self.look_at_health();
         if self.reserve.lacks_room() {
-            tracing::debug!("the disk takes what makes room; it has none for messages yet");
+            tracing::debug!("disk has space for cleanup but not yet for new messages");
         } else {
-            tracing::info!("the disk takes writes again");
+            tracing::info!("disk is writable again");
         }
     }
 
@@ -823,7 +826,7 @@ impl Stream {
         let failed = self.shared.stats.failed_syncs.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.failed_syncs, failed) < failed && !self.is_doubtful {
             self.is_doubtful = true;
-            tracing::warn!(number = self.active_number, "a sync failed: the segment is left, and what is wanted moves");
+            tracing::warn!(segment = self.active_number, "failed to sync segment; moving live data to a new segment");
             self.suspects.entry(self.active_number).or_default();
         }
         self.is_doubtful
@@ -914,7 +917,7 @@ fn needed<'r>(tail: &'r RowMap, state: &'r StoreState, with_deltas: bool) -> imp
 fn open_with_last_checkpoint(opener: &Opener, number: u64, checkpoint: Option<u64>) -> Result<Segment, SegmentError> {
     let last = opener.open_to_read(number)?.last()?.map(|(sequence, _)| sequence);
     if last < checkpoint {
-        return Err(SegmentError::Failed("its last commit is damaged".to_owned()));
+        return Err(SegmentError::Failed("last commit in segment is corrupt".to_owned()));
     }
     opener.open(number, ACTIVE_CACHE_BYTES)
 }

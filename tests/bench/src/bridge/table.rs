@@ -9,7 +9,7 @@ impl fmt::Display for Crossings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "| load | edge | accepted | lost | doubled | out of order | seconds | rate a second; CPU s a million | \
+            "| load | edge | accepted | lost | duplicated | out of order | seconds | msg/s; CPU s per million | \
              first edge : this edge |"
         )?;
         writeln!(f, "|{}", "---|".repeat(9))?;
@@ -41,9 +41,9 @@ fn speed(one: &Crossing) -> String {
 }
 
 fn written(one: &Crossing) -> String {
-    let Some(bytes) = one.written_bytes else { return "writes not counted: set TMPDIR to a disk".to_owned() };
+    let Some(bytes) = one.written_bytes else { return "writes not measured (TMPDIR is not on a disk)".to_owned() };
     let megabytes_a_day = per(float(bytes), one.seconds) * 86_400.0 / 1e6;
-    format!("{} B written, {} MB a day", grouped(bytes), short(megabytes_a_day))
+    format!("{} B written, {} MB/day", grouped(bytes), short(megabytes_a_day))
 }
 
 fn ratio(first: &Crossing, other: &Crossing) -> Option<String> {

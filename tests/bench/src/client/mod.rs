@@ -170,7 +170,10 @@ impl Client {
                 }
                 Ok(Decoded::Incomplete { .. }) => break,
                 Err(violation) => {
-                    return Err(format!("the broker broke the protocol: {} [{}]", violation.detail, violation.clause));
+                    return Err(format!(
+                        "protocol violation by the broker: {} [{}]",
+                        violation.detail, violation.clause
+                    ));
                 }
             }
         }
@@ -211,18 +214,18 @@ impl Client {
 
     fn handle_first(&mut self, packet: &Packet<'_>) -> Result<(), String> {
         let Packet::ConnAck(connack) = packet else {
-            return Err("the broker answered CONNECT with something else than CONNACK".to_owned());
+            return Err("expected CONNACK as the first packet from the broker".to_owned());
         };
         if connack.reason != ReasonCode::SUCCESS {
             return Err(match return_code(connack.reason.0).filter(|_| !self.settings.version.is_v5()) {
-                Some(why) => format!("CONNECT was refused: {why}"),
-                None => refusal("CONNECT was refused", connack.reason, connack.properties),
+                Some(why) => format!("connection refused: {why}"),
+                None => refusal("connection refused", connack.reason, connack.properties),
             });
         }
         // MQTT 3.1 does not report whether the session is present.
         let is_return = !self.plan.clean && self.plan.subscribe.is_empty() && self.settings.version != Version::V31;
         if is_return && !connack.session_present {
-            return Err("the broker does not know the session any more that was to be kept".to_owned());
+            return Err("the broker lost the persistent session".to_owned());
         }
         if let Some(seconds) = connack.properties.server_keep_alive() {
             self.ping_after_ns = ping_after_ns(seconds);
@@ -239,31 +242,31 @@ impl Client {
         match packet {
             Packet::SubAck(suback) => self.on_suback(suback),
             Packet::PingResp => {
-                self.pings = self.pings.checked_sub(1).ok_or("the broker sent a PINGRESP that nobody asked for")?;
+                self.pings = self.pings.checked_sub(1).ok_or("the broker sent an unexpected PINGRESP")?;
                 if let Some(publishing) = self.publishing.as_mut().filter(|_| self.pings == 0) {
                     publishing.on_last_pong(tally);
                 }
                 Ok(())
             }
             Packet::Disconnect(outcome) => Err(refusal("the broker disconnected", outcome.reason, outcome.properties)),
-            _ => Err("the broker sent a packet that nobody asked for".to_owned()),
+            _ => Err("the broker sent an unexpected packet".to_owned()),
         }
     }
 
     fn on_suback(&mut self, suback: &SubAck<'_>) -> Result<(), String> {
         let ClientState::Subscribing(at) = self.state else {
-            return Err("the broker sent a SUBACK that nobody asked for".to_owned());
+            return Err("the broker sent an unexpected SUBACK".to_owned());
         };
         let asked = self.plan.subscribe.chunks(FILTERS_PER_PACKET).nth(at).unwrap_or_default();
         if suback.packet_id != subscribe_id(at) || suback.codes.len() != asked.len() {
-            return Err("the broker sent a SUBACK that does not fit the SUBSCRIBE".to_owned());
+            return Err("the broker sent a SUBACK that does not match the SUBSCRIBE".to_owned());
         }
         for ((_, qos), code) in asked.iter().zip(suback.codes) {
             if *code >= 0x80 {
-                return Err(refusal("SUBSCRIBE was refused", ReasonCode(*code), suback.properties));
+                return Err(refusal("subscription refused", ReasonCode(*code), suback.properties));
             }
             if *code != *qos as u8 {
-                return Err(format!("the broker granted QoS {code} where QoS {} was asked for", *qos as u8));
+                return Err(format!("the broker granted QoS {code} instead of the requested QoS {}", *qos as u8));
             }
         }
         self.subscribe(at + 1);
@@ -297,7 +300,9 @@ impl Client {
     }
 
     fn publisher(&mut self) -> Result<&mut Publishing, String> {
-        self.publishing.as_mut().ok_or_else(|| "the broker acknowledged what nobody published".to_owned())
+        self.publishing
+            .as_mut()
+            .ok_or_else(|| "the broker sent an acknowledgment to a client that does not publish".to_owned())
     }
 }
 

@@ -102,14 +102,14 @@ impl Publishing {
     /// The broker does not accept the messages of this publisher.
     pub(super) fn agree(&mut self, properties: Properties<'_>) -> Result<(), String> {
         if let Some(maximum) = properties.maximum_qos().filter(|maximum| self.qos as u8 > *maximum) {
-            return Err(format!("the broker takes QoS {maximum} at most, and QoS {} was to be sent", self.qos as u8));
+            return Err(format!("QoS {} exceeds the broker's maximum QoS of {maximum}", self.qos as u8));
         }
         if self.retain && properties.retain_available() == Some(false) {
-            return Err("the broker retains no messages".to_owned());
+            return Err("the broker does not support retained messages".to_owned());
         }
         let bytes = self.frame.len();
         if let Some(maximum) = properties.maximum_packet_size().filter(|maximum| bytes > *maximum as usize) {
-            return Err(format!("the broker takes packets of {maximum} bytes at most, and these have {bytes}"));
+            return Err(format!("packet size of {bytes} bytes exceeds the broker's maximum of {maximum} bytes"));
         }
         self.inflight_max = self.inflight_max.min(properties.receive_maximum().unwrap_or(u16::MAX));
         Ok(())
@@ -261,7 +261,7 @@ impl Publishing {
     pub(super) fn on_puback(&mut self, ack: &Ack<'_>, now_ns: u64, tally: &mut Tally) -> Result<(), String> {
         match self.exchange(ack)? {
             Exchange::Sent(due_ns) if self.qos == QoS::AtLeastOnce => self.finish(ack, due_ns, now_ns, tally),
-            _ => return Err("PUBACK for a packet identifier that is not in flight at QoS 1".to_owned()),
+            _ => return Err("received PUBACK for a packet ID that is not in flight at QoS 1".to_owned()),
         }
         Ok(())
     }
@@ -270,7 +270,7 @@ impl Publishing {
     pub(super) fn on_pubrec(&mut self, ack: &Ack<'_>, tally: &mut Tally) -> Result<bool, String> {
         let due_ns = match self.exchange(ack)? {
             Exchange::Sent(due_ns) if self.qos == QoS::ExactlyOnce => due_ns,
-            _ => return Err("PUBREC for a packet identifier that is not in flight at QoS 2".to_owned()),
+            _ => return Err("received PUBREC for a packet ID that is not in flight at QoS 2".to_owned()),
         };
         if ack.reason.is_error() {
             self.finish(ack, due_ns, due_ns, tally);
@@ -282,7 +282,7 @@ impl Publishing {
 
     pub(super) fn on_pubcomp(&mut self, ack: &Ack<'_>, now_ns: u64, tally: &mut Tally) -> Result<(), String> {
         let Exchange::Released(due_ns) = self.exchange(ack)? else {
-            return Err("PUBCOMP for a packet identifier that is not released".to_owned());
+            return Err("received PUBCOMP before sending PUBREL".to_owned());
         };
         self.finish(ack, due_ns, now_ns, tally);
         Ok(())
@@ -305,7 +305,7 @@ impl Publishing {
 
     fn exchange(&self, ack: &Ack<'_>) -> Result<Exchange, String> {
         let at = usize::from(ack.packet_id.get()) - 1;
-        self.exchanges.get(at).copied().ok_or_else(|| "an acknowledgement of an unknown packet identifier".to_owned())
+        self.exchanges.get(at).copied().ok_or_else(|| "received acknowledgment for an unknown packet ID".to_owned())
     }
 
     fn set(&mut self, ack: &Ack<'_>, to: Exchange) {

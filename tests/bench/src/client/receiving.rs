@@ -50,7 +50,7 @@ impl Receiving {
         if publish.qos != self.qos {
             let is = publish.qos as u8;
             let was = self.qos as u8;
-            return Err(format!("the broker delivered at QoS {is} what was published and subscribed to at QoS {was}"));
+            return Err(format!("the broker delivered a message at QoS {is}, expected QoS {was}"));
         }
         let publisher = stamp.publisher;
         let (is_new, progress) = match &self.expects {

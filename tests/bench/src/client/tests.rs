@@ -202,11 +202,11 @@ fn a_refusal_says_why_in_the_words_of_its_version() {
         let mut rig = Rig::new(version, QoS::AtMostOnce, &[], Expects::Nothing, None);
         rig.take(&connack(ReasonCode(code), properties)).unwrap_err()
     };
-    assert_eq!(refused(Version::V311, 5, Properties::EMPTY), "CONNECT was refused: not authorized");
-    assert_eq!(refused(Version::V31, 4, Properties::EMPTY), "CONNECT was refused: bad user name or password");
+    assert_eq!(refused(Version::V311, 5, Properties::EMPTY), "connection refused: not authorized");
+    assert_eq!(refused(Version::V31, 4, Properties::EMPTY), "connection refused: bad user name or password");
     let why = with(&Property::ReasonString("no \u{200b}space"));
     let told = refused(Version::V5, 0x87, why.as_properties());
-    assert_eq!(told, r#"CONNECT was refused: not authorized ("no \u{200b}space")"#);
+    assert_eq!(told, r#"connection refused: not authorized ("no \u{200b}space")"#);
 }
 
 #[test]
@@ -217,12 +217,12 @@ fn a_suback_has_to_fit_and_to_grant_what_was_asked_for() {
         rig.take(&suback(id, codes))
     };
     assert_eq!(answered(1, &[1, 1]), Ok(()));
-    assert_eq!(answered(1, &[1, 0x80]).unwrap_err(), "SUBSCRIBE was refused: unspecified error");
-    assert_eq!(answered(1, &[1, 0]).unwrap_err(), "the broker granted QoS 0 where QoS 1 was asked for");
-    assert!(answered(1, &[1]).unwrap_err().contains("does not fit"));
-    assert!(answered(2, &[1, 1]).unwrap_err().contains("does not fit"));
+    assert_eq!(answered(1, &[1, 0x80]).unwrap_err(), "subscription refused: unspecified error");
+    assert_eq!(answered(1, &[1, 0]).unwrap_err(), "the broker granted QoS 0 instead of the requested QoS 1");
+    assert!(answered(1, &[1]).unwrap_err().contains("does not match"));
+    assert!(answered(2, &[1, 1]).unwrap_err().contains("does not match"));
     let mut rig = Rig::subscriber(QoS::AtLeastOnce);
-    assert!(rig.take(&suback(1, &[1])).unwrap_err().contains("nobody asked for"), "a second one");
+    assert!(rig.take(&suback(1, &[1])).unwrap_err().contains("sent an unexpected"), "a second one");
 }
 
 #[test]
@@ -233,9 +233,12 @@ fn limits_of_the_broker_are_kept_or_told() {
         rig.take(&connack(ReasonCode::SUCCESS, with(property).as_properties())).map(|()| rig)
     };
     let refused = |qos, retain, property: &Property<'_>| agreed(qos, retain, property).map(|_| ()).unwrap_err();
-    assert!(refused(QoS::ExactlyOnce, false, &Property::MaximumQos(1)).contains("takes QoS 1 at most"));
-    assert!(refused(QoS::AtLeastOnce, false, &Property::MaximumPacketSize(60)).contains("packets of 60 bytes at most"));
-    assert!(refused(QoS::AtLeastOnce, true, &Property::RetainAvailable(false)).contains("retains no messages"));
+    assert!(refused(QoS::ExactlyOnce, false, &Property::MaximumQos(1)).contains("maximum QoS of 1"));
+    assert!(refused(QoS::AtLeastOnce, false, &Property::MaximumPacketSize(60)).contains("maximum of 60 bytes"));
+    assert!(
+        refused(QoS::AtLeastOnce, true, &Property::RetainAvailable(false))
+            .contains("does not support retained messages")
+    );
     let mut rig = agreed(QoS::AtLeastOnce, false, &Property::ReceiveMaximum(3)).unwrap();
     rig.produce();
     assert_eq!(rig.written(), ["PUBLISH 1", "PUBLISH 2", "PUBLISH 3"]);
@@ -251,7 +254,7 @@ fn a_session_that_was_to_be_kept_and_is_gone_is_told_at_once() {
         let mut rig = Rig::new(version, QoS::AtLeastOnce, &[], Expects::All(0..1), None);
         rig.client.plan.clean = false;
         let answer = connack(ReasonCode::SUCCESS, Properties::EMPTY);
-        assert!(rig.take(&answer).unwrap_err().contains("does not know the session"), "{version:?}");
+        assert!(rig.take(&answer).unwrap_err().contains("lost the persistent session"), "{version:?}");
     }
 }
 
@@ -354,7 +357,7 @@ fn a_message_that_comes_twice_is_received_once() {
 #[test]
 fn what_should_not_have_come_here_or_not_so_is_an_error() {
     let mut rig = Rig::subscriber(QoS::AtLeastOnce);
-    assert!(rig.deliver(QoS::AtMostOnce, 0, 0).unwrap_err().contains("delivered at QoS 0"));
+    assert!(rig.deliver(QoS::AtMostOnce, 0, 0).unwrap_err().contains("delivered a message at QoS 0"));
     let mut rig = Rig::subscriber(QoS::AtMostOnce);
     assert!(rig.deliver(QoS::AtMostOnce, 2, 0).unwrap_err().contains("did not subscribe to"));
     let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &["t"], Expects::Part(0..1), None);
@@ -463,7 +466,7 @@ fn the_farewell_is_over_when_the_answer_to_the_last_pingreq_is_there() {
     assert_eq!(rig.tally.drained, 0, "that was the answer to the first");
     rig.take(&Packet::PingResp).unwrap();
     assert_eq!(rig.tally.drained, 1);
-    assert!(rig.take(&Packet::PingResp).unwrap_err().contains("nobody asked for"));
+    assert!(rig.take(&Packet::PingResp).unwrap_err().contains("sent an unexpected"));
     rig.client.publishing.as_mut().unwrap().leave(&mut rig.tally);
     assert_eq!(rig.tally.drained, 1, "counted once");
 }
@@ -474,11 +477,11 @@ fn an_odd_broker_is_an_error_and_never_a_panic() {
     let stamp = Stamp { run: RUN, publisher: 0, sequence: 0, due_ns: 0 }.to_bytes();
     let publish = publish_bytes(Version::V311, QoS::AtMostOnce, &stamp);
     let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &["t"], Expects::All(0..1), None);
-    assert!(rig.take_bytes(&publish).unwrap_err().contains("something else than CONNACK"));
+    assert!(rig.take_bytes(&publish).unwrap_err().contains("expected CONNACK"));
     let mut rig = Rig::subscriber(QoS::AtMostOnce);
-    assert!(rig.take_bytes(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap_err().contains("broke the protocol"));
+    assert!(rig.take_bytes(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap_err().contains("protocol violation"));
     let mut rig = Rig::subscriber(QoS::AtMostOnce);
-    assert!(rig.take_bytes(&[0x30, 0xFF, 0xFF, 0xFF, 0x7F]).unwrap_err().contains("broke the protocol"), "256 MiB");
+    assert!(rig.take_bytes(&[0x30, 0xFF, 0xFF, 0xFF, 0x7F]).unwrap_err().contains("protocol violation"), "256 MiB");
     let mut rig = Rig::publisher(Version::V5, QoS::AtMostOnce);
     let bye = Outcome { reason: ReasonCode::SERVER_SHUTTING_DOWN, properties: Properties::EMPTY };
     assert!(rig.take(&Packet::Disconnect(bye)).unwrap_err().contains("server shutting down"));

@@ -153,12 +153,12 @@ impl Contestant {
         let started = Instant::now();
         while started.elapsed() < START_MAX {
             if stop.is_asked() {
-                return Err(BenchError::Interrupted { stage: "start of a broker" });
+                return Err(BenchError::Interrupted { stage: "broker startup" });
             }
             if let Ok(Some(status)) = running.child.try_wait() {
                 let said = fs::read(running.folder.join("broker.log")).unwrap_or_default();
                 let said = String::from_utf8_lossy(&said[said.len().saturating_sub(SAID_BYTES_MAX)..]).into_owned();
-                let why = format!("it ended with {status}: {}", said.trim());
+                let why = format!("process exited ({status}): {}", said.trim());
                 return Err(failed(io::Error::other(why)));
             }
             if accepts(port) {

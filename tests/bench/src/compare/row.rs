@@ -29,7 +29,7 @@ const fn row(name: &'static str, title: &'static str, scenario: Scenario, qos: Q
 
 const AWAY: Row = Row {
     payload_bytes: 200,
-    ..row("away-1", "1 publisher to a session that is away, QoS 1, 200 B", Away, QoS::AtLeastOnce)
+    ..row("away-1", "1 publisher to an offline session, QoS 1, 200 B", Away, QoS::AtLeastOnce)
 };
 
 /// All rows. Unless stated otherwise, payloads have 64 bytes and there are 100 pairs.
@@ -45,8 +45,8 @@ pub const ROWS: &[Row] = &[
     row("retained", "100,000 retained to `#`, QoS 0", Retained, QoS::AtMostOnce),
     row("backlog", "backlog of 100,000, QoS 1, drain", Backlog, QoS::AtLeastOnce),
     Row { publishers: 1, ..AWAY },
-    Row { name: "away-10", title: "10 publishers to a session that is away, QoS 1, 200 B", publishers: 10, ..AWAY },
-    Row { name: "away-100", title: "100 publishers to a session that is away, QoS 1, 200 B", publishers: 100, ..AWAY },
+    Row { name: "away-10", title: "10 publishers to an offline session, QoS 1, 200 B", publishers: 10, ..AWAY },
+    Row { name: "away-100", title: "100 publishers to an offline session, QoS 1, 200 B", publishers: 100, ..AWAY },
     row("conn", "10,000 connections with one filter", Conn, QoS::AtMostOnce),
     Row { rate: 20_000, ..row("paced-q0", "p2p at 20,000 msg/s, QoS 0", P2p, QoS::AtMostOnce) },
     Row { rate: 20_000, ..row("paced-q1", "p2p at 20,000 msg/s, QoS 1", P2p, QoS::AtLeastOnce) },

@@ -10,7 +10,7 @@ impl fmt::Display for Comparing {
         let Some(first) = self.rows.first() else { return Ok(()) };
         let names: Vec<&str> = first.brokers.iter().map(|median| median.broker.as_str()).collect();
         let versus: Vec<String> = names.iter().skip(1).map(|name| format!("{} : {name}", names[0])).collect();
-        writeln!(f, "| rate a second; CPU s a million | {} | {} |", names.join(" | "), versus.join(" | "))?;
+        writeln!(f, "| rate per second; CPU s per million | {} | {} |", names.join(" | "), versus.join(" | "))?;
         writeln!(f, "|{}", "---|".repeat(1 + names.len() + versus.len()))?;
         for row in &self.rows {
             write!(f, "| {} |", row.title)?;
@@ -26,11 +26,11 @@ impl fmt::Display for Comparing {
         }
         let all = || self.rows.iter().flat_map(|row| row.brokers.iter().map(move |median| (row.row, median)));
         for (row, median) in all().filter(|(_, median)| median.faults > 0) {
-            writeln!(f, "\n{row}: {} has {} faults (lost, doubled, ...)", median.broker, median.faults)?;
+            writeln!(f, "\n{row}: {} had {} faults (lost, duplicated, ...)", median.broker, median.faults)?;
         }
         for (row, median) in all().filter(|(_, median)| median.unsent > 0) {
             let unsent = grouped(median.unsent);
-            writeln!(f, "\n{row}: {unsent} messages to {} were due and never sent", median.broker)?;
+            writeln!(f, "\n{row}: {unsent} messages to {} were scheduled but never sent", median.broker)?;
         }
         for (row, median) in all() {
             for failure in &median.failures {

@@ -42,7 +42,7 @@ fn the_medians_stand_side_by_side() {
     let compared = row([&ours, &theirs]);
     assert_eq!(
         compared.to_string(),
-        "| rate a second; CPU s a million | ours | theirs | ours : theirs |\n\
+        "| rate per second; CPU s per million | ours | theirs | ours : theirs |\n\
          |---|---|---|---|\n\
          | p2p QoS 0 | 3,000; 1.00 | 1,000; 4.00 | 3.00 x; 1/4.00 |\n"
     );
@@ -65,8 +65,8 @@ fn faults_and_failures_stand_below_the_table() {
     let text = compared.to_string();
     for words in [
         "| 10; - | 1.00 x; - |",
-        "p2p-q0: theirs has 3 faults",
-        "p2p-q0: 5 messages to theirs were due and never sent",
+        "p2p-q0: theirs had 3 faults",
+        "p2p-q0: 5 messages to theirs were scheduled but never sent",
         "p2p-q0: ours failed: it died",
         "p2p-q0: theirs failed: closed (2 clients)",
     ] {
@@ -94,7 +94,7 @@ fn each_row_has_a_name_of_its_own_and_a_load_that_is_accepted() {
 #[test]
 fn a_command_that_ends_tells_what_it_said() {
     let error = contestant("broken", "echo out; echo err >&2; exit 3").start(&Stop::default()).unwrap_err();
-    assert!(error.to_string().starts_with("broken did not start: echo out;"), "{error}");
+    assert!(error.to_string().starts_with("failed to start broker \"broken\" with `echo out;"), "{error}");
     let said = error.with_causes();
     assert!(said.contains("exit status: 3") && said.contains("out\nerr"), "{said}");
 }

@@ -9,8 +9,8 @@ impl fmt::Display for Survivals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "| broker | acknowledged | lost | doubled | out of order | acknowledged a second; CPU s a million | \
-             serving again after |"
+            "| broker | acknowledged | lost | duplicated | out of order | acknowledged/s; CPU s per million | \
+             recovery time |"
         )?;
         writeln!(f, "|{}", "---|".repeat(7))?;
         for one in &self.brokers {
@@ -26,7 +26,7 @@ impl fmt::Display for Survivals {
             )?;
         }
         for one in self.brokers.iter().filter(|one| one.refused > 0) {
-            writeln!(f, "\n{} has refused {} publishes", one.broker, grouped(one.refused))?;
+            writeln!(f, "\n{} refused {} publishes", one.broker, grouped(one.refused))?;
         }
         for (broker, failure) in self.brokers.iter().flat_map(|one| one.failures.iter().map(|why| (&one.broker, why))) {
             writeln!(f, "\n{broker} failed: {failure}")?;

@@ -24,38 +24,41 @@ fn clients(load: &Load) -> Refusal {
     let clients = u64::from(publishers) + u64::from(subscribers);
     let has_pairs = matches!(load.scenario, Scenario::P2p | Scenario::Wildcard);
     if clients > u64::from(CLIENTS_MAX) {
-        return Some(format!("{clients} clients: {CLIENTS_MAX} at most"));
+        return Some(format!("number of clients must be at most {CLIENTS_MAX}, got {clients}"));
     }
     if least_publishers > 0 && publishers == 0 {
-        return Some(format!("{name} needs at least one publisher"));
+        return Some(format!("`{name}` requires at least one publisher"));
     }
     if least_subscribers > 0 && subscribers == 0 {
-        return Some(format!("{name} needs at least one subscriber"));
+        return Some(format!("`{name}` requires at least one subscriber"));
     }
     if has_pairs && publishers != subscribers {
-        return Some(format!("{name} has pairs: {publishers} publishers and {subscribers} subscribers are none"));
+        return Some(format!(
+            "`{name}` must have as many publishers as subscribers, got {publishers} and {subscribers}"
+        ));
     }
-    (threads == 0 || threads > THREADS_MAX).then(|| format!("{threads} threads: 1 to {THREADS_MAX}"))
+    (threads == 0 || threads > THREADS_MAX)
+        .then(|| format!("`--threads` must be between 1 and {THREADS_MAX}, got {threads}"))
 }
 
 fn texts(load: &Load) -> Refusal {
     let texts = [
-        ("user name", load.username.as_deref()),
+        ("username", load.username.as_deref()),
         ("password", load.password.as_deref()),
-        ("prefix of client identifiers", Some(load.client_id.as_str())),
+        ("client ID prefix", Some(load.client_id.as_str())),
         ("topic", load.topic.as_deref()),
         ("filter", load.filter.as_deref()),
     ];
     for (name, text) in texts.into_iter().filter_map(|(name, text)| Some((name, text?))) {
         if text.len() > TEXT_BYTES_MAX {
-            return Some(format!("a {name} of {} bytes: {TEXT_BYTES_MAX} at most", text.len()));
+            return Some(format!("{name} must be at most {TEXT_BYTES_MAX} bytes, got {}", text.len()));
         }
         if text.contains('\0') {
-            return Some(format!("a {name} with a zero in it: MQTT has none"));
+            return Some(format!("{name} must not contain NUL characters"));
         }
     }
     let is_nameless = load.password.is_some() && load.username.is_none() && !load.version.is_v5();
-    is_nameless.then(|| "a password without a user name: only MQTT 5 has that (-V 5)".to_owned())
+    is_nameless.then(|| "a password without a username requires MQTT 5 (`-V 5`)".to_owned())
 }
 
 fn topics(load: &Load) -> Refusal {
@@ -63,19 +66,19 @@ fn topics(load: &Load) -> Refusal {
     let has_numbers = is_sub || load.scenario == Scenario::Pub;
     if let Some(topic) = &load.topic {
         if topic.is_empty() {
-            return Some("an empty topic".to_owned());
+            return Some("topic must not be empty".to_owned());
         }
         if !is_sub && topic.contains(['+', '#']) {
-            return Some(format!("the topic {topic:?} has a wildcard, and cannot be published to"));
+            return Some(format!("invalid publish topic {topic:?}: wildcards are not allowed"));
         }
         if !has_numbers && topic.contains("%i") {
-            return Some(format!("%i in a topic is for pub and sub: {} adds numbers itself", load.scenario.name()));
+            return Some(format!("%i in a topic is only supported by `pub` and `sub`, not `{}`", load.scenario.name()));
         }
     }
     match &load.filter {
-        Some(_) if load.scenario != Scenario::Retained => Some("a filter of its own is for retained only".to_owned()),
-        Some(filter) if filter.is_empty() => Some("an empty filter".to_owned()),
-        _ if load.retain && load.scenario != Scenario::Pub => Some("the retain flag is for pub only".to_owned()),
+        Some(_) if load.scenario != Scenario::Retained => Some("`--filter` is only supported by `retained`".to_owned()),
+        Some(filter) if filter.is_empty() => Some("filter must not be empty".to_owned()),
+        _ if load.retain && load.scenario != Scenario::Pub => Some("`--retain` is only supported by `pub`".to_owned()),
         _ => None,
     }
 }
@@ -83,39 +86,38 @@ fn topics(load: &Load) -> Refusal {
 fn messages(load: &Load) -> Refusal {
     let Load { messages, payload_bytes, publishers, .. } = *load;
     if payload_bytes < STAMP_BYTES {
-        let why = "which say sender, number and time";
-        return Some(format!("a payload of {payload_bytes} bytes: {STAMP_BYTES} at least, {why}"));
+        return Some(format!("payload size must be at least {STAMP_BYTES} bytes, got {payload_bytes}"));
     }
     if payload_bytes > PAYLOAD_BYTES_MAX {
-        return Some(format!("a payload of {payload_bytes} bytes: {PAYLOAD_BYTES_MAX} at most"));
+        return Some(format!("payload size must be at most {PAYLOAD_BYTES_MAX} bytes, got {payload_bytes}"));
     }
     if messages == 0 || messages > NUMBERS_MAX {
-        return Some(format!("{messages} messages or filters: 1 to {NUMBERS_MAX}"));
+        return Some(format!("number of messages or filters must be between 1 and {NUMBERS_MAX}, got {messages}"));
     }
     if load.scenario == Scenario::Wildcard && messages < u64::from(publishers) {
-        return Some(format!("{messages} filters for {publishers} pairs: each needs one at least"));
+        return Some(format!("each pair must have at least one filter, got {messages} filters for {publishers} pairs"));
     }
     let is_kept = !matches!(load.scenario, Scenario::Backlog | Scenario::Away) || load.qos != QoS::AtMostOnce;
-    (!is_kept).then(|| "a backlog is kept for QoS 1 and 2 only: say -q 1".to_owned())
+    (!is_kept).then(|| "QoS must be 1 or 2 to queue messages for an offline session, got 0".to_owned())
 }
 
 fn rhythm(load: &Load) -> Refusal {
     let is_steady = !matches!(load.scenario, Scenario::Conn | Scenario::Retained | Scenario::Backlog);
     if is_steady && load.duration.is_zero() {
-        return Some("a duration of 0 s measures nothing".to_owned());
+        return Some("`--duration` must be greater than 0".to_owned());
     }
     if load.patience.is_zero() {
-        return Some("a patience of 0 s waits for nothing".to_owned());
+        return Some("`--patience` must be greater than 0".to_owned());
     }
     if !load.connect_rate.is_finite() || load.connect_rate < 0.0 {
-        return Some(format!("{} connections a second: 0 (as many as can be) or more", load.connect_rate));
+        return Some(format!("connection rate must be a finite, non-negative number, got {}", load.connect_rate));
     }
     match load.rhythm {
         Loop::Closed { window } if window == 0 || window > WINDOW_MAX => {
-            Some(format!("a window of {window} messages: 1 to {WINDOW_MAX}"))
+            Some(format!("`--window` must be between 1 and {WINDOW_MAX}, got {window}"))
         }
         Loop::Open { rate } if !(rate > 0.0 && rate <= RATE_MAX) => {
-            Some(format!("a rate of {rate} messages a second: above 0, and {RATE_MAX} at most"))
+            Some(format!("message rate must be greater than 0 and at most {RATE_MAX} per second, got {rate}"))
         }
         _ => None,
     }

@@ -59,7 +59,7 @@ pub(crate) fn crash(load: &Load, run: u32, answers: u64) -> CrashStages {
     CrashStages {
         subscribe: plans.stage("subscribe", sleep, End::Ready(Duration::ZERO)),
         publish: plans.stage("publish", publish, End::Answered(answers)),
-        come_back: plans.stage("come back", wake, End::Received(0)),
+        come_back: plans.stage("reconnect", wake, End::Received(0)),
     }
 }
 

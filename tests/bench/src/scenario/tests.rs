@@ -180,31 +180,31 @@ fn options_that_make_no_sense_are_refused_in_words() {
     let text = |text: &str| Some(text.to_owned());
     for (load, words) in [
         (Load { publishers: 0, ..p2p() }, "at least one publisher"),
-        (Load { publishers: 3, ..p2p() }, "has pairs"),
+        (Load { publishers: 3, ..p2p() }, "as many publishers as subscribers"),
         (load(Scenario::Sub, 0, 0), "at least one subscriber"),
-        (Load { publishers: 600_000, subscribers: 600_000, ..p2p() }, "1000000 at most"),
-        (Load { payload_bytes: 27, ..p2p() }, "28 at least"),
+        (Load { publishers: 600_000, subscribers: 600_000, ..p2p() }, "at most 1000000"),
+        (Load { payload_bytes: 27, ..p2p() }, "at least 28"),
         (Load { payload_bytes: 1 << 30, ..p2p() }, "at most"),
-        (Load { messages: 0, ..load(Scenario::Retained, 1, 1) }, "1 to 1000000"),
-        (Load { messages: 1, ..load(Scenario::Wildcard, 2, 2) }, "each needs one"),
-        (Load { qos: QoS::AtMostOnce, ..load(Scenario::Backlog, 1, 1) }, "-q 1"),
-        (Load { qos: QoS::AtMostOnce, ..load(Scenario::Away, 1, 1) }, "-q 1"),
-        (Load { threads: 0, ..p2p() }, "1 to 64"),
-        (Load { duration: Duration::ZERO, ..p2p() }, "measures nothing"),
-        (Load { connect_rate: f64::NAN, ..p2p() }, "connections a second"),
-        (Load { rhythm: Loop::Closed { window: 0 }, ..p2p() }, "1 to 16384"),
-        (Load { rhythm: Loop::Closed { window: 16_385 }, ..p2p() }, "1 to 16384"),
-        (Load { rhythm: Loop::Open { rate: 0.0 }, ..p2p() }, "above 0"),
+        (Load { messages: 0, ..load(Scenario::Retained, 1, 1) }, "between 1 and 1000000"),
+        (Load { messages: 1, ..load(Scenario::Wildcard, 2, 2) }, "at least one filter"),
+        (Load { qos: QoS::AtMostOnce, ..load(Scenario::Backlog, 1, 1) }, "QoS must be 1 or 2"),
+        (Load { qos: QoS::AtMostOnce, ..load(Scenario::Away, 1, 1) }, "QoS must be 1 or 2"),
+        (Load { threads: 0, ..p2p() }, "between 1 and 64"),
+        (Load { duration: Duration::ZERO, ..p2p() }, "`--duration` must be greater than 0"),
+        (Load { connect_rate: f64::NAN, ..p2p() }, "connection rate"),
+        (Load { rhythm: Loop::Closed { window: 0 }, ..p2p() }, "between 1 and 16384"),
+        (Load { rhythm: Loop::Closed { window: 16_385 }, ..p2p() }, "between 1 and 16384"),
+        (Load { rhythm: Loop::Open { rate: 0.0 }, ..p2p() }, "greater than 0"),
         (Load { rhythm: Loop::Open { rate: f64::INFINITY }, ..p2p() }, "at most"),
-        (Load { rhythm: Loop::Open { rate: f64::NAN }, ..p2p() }, "above 0"),
-        (Load { topic: text(""), ..p2p() }, "empty topic"),
+        (Load { rhythm: Loop::Open { rate: f64::NAN }, ..p2p() }, "greater than 0"),
+        (Load { topic: text(""), ..p2p() }, "topic must not be empty"),
         (Load { topic: text("a/+"), ..p2p() }, "wildcard"),
-        (Load { topic: text("a/%i"), ..p2p() }, "for pub and sub"),
-        (Load { topic: text("a\0b"), ..p2p() }, "a zero"),
-        (Load { topic: Some("a".repeat(60_001)), ..p2p() }, "60000 at most"),
-        (Load { filter: text("#"), ..p2p() }, "for retained only"),
-        (Load { retain: true, ..p2p() }, "for pub only"),
-        (Load { password: text("p"), ..p2p() }, "without a user name"),
+        (Load { topic: text("a/%i"), ..p2p() }, "only supported by `pub` and `sub`"),
+        (Load { topic: text("a\0b"), ..p2p() }, "NUL"),
+        (Load { topic: Some("a".repeat(60_001)), ..p2p() }, "at most 60000"),
+        (Load { filter: text("#"), ..p2p() }, "only supported by `retained`"),
+        (Load { retain: true, ..p2p() }, "`--retain` is only supported by `pub`"),
+        (Load { password: text("p"), ..p2p() }, "without a username"),
     ] {
         let said = refused(load);
         assert!(said.contains(words), "{said:?} does not say {words:?}");
@@ -220,10 +220,10 @@ fn a_host_or_a_process_that_is_not_there_is_named() {
     let failed = |load: Load| run(&load).unwrap_err().to_string();
     let quick = || Load { duration: Duration::from_millis(1), ..load(Scenario::P2p, 1, 1) };
     let host = "no such host".to_owned();
-    assert_eq!(failed(Load { host, ..quick() }), "cannot find the address of no such host");
-    assert!(failed(Load { pid: Some(u32::MAX), ..quick() }).contains("no process 4294967295"));
+    assert_eq!(failed(Load { host, ..quick() }), "failed to resolve host \"no such host\"");
+    assert!(failed(Load { pid: Some(u32::MAX), ..quick() }).contains("usage of process 4294967295"));
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let refused = failed(Load { port: nobody.port(), ..quick() });
-    assert!(refused.contains("of 2 clients failed; the first: connecting"), "{refused}");
+    assert!(refused.contains("of 2 clients failed; first error: failed to connect to"), "{refused}");
     assert!(refused.contains("refused"), "{refused}");
 }

@@ -69,7 +69,7 @@ impl Client {
         if is_it(&event) {
             Ok(())
         } else {
-            Err(io::Error::other(format!("unexpected answer of the broker: {event:?}")))
+            Err(io::Error::other(format!("unexpected response from the broker: {event:?}")))
         }
     }
 
@@ -81,7 +81,7 @@ impl Client {
                 return Ok(event);
             }
             match self.stream.read(&mut input)? {
-                0 => return Err(io::Error::other("the broker has closed the connection")),
+                0 => return Err(io::Error::other("the broker closed the connection")),
                 len => self.session.received(&input[..len]),
             }
         }

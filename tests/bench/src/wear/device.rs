@@ -30,18 +30,17 @@ pub(super) struct Writes {
 impl Device {
     /// Finds the device of a folder.
     pub(super) fn of(directory: &Path) -> Result<Self, BenchError> {
-        let wrong = |why: String| BenchError::Options(format!("cannot measure in {}: {why}", directory.display()));
+        let wrong =
+            |why: String| BenchError::Options(format!("cannot measure writes in {}: {why}", directory.display()));
         if !cfg!(target_os = "linux") {
-            return Err(wrong("reading the write counters of a device requires Linux".to_owned()));
+            return Err(wrong("device write counters are only available on Linux".to_owned()));
         }
         let folder = File::open(directory).map_err(|error| wrong(error.to_string()))?;
         let number = folder.metadata().map_err(|error| wrong(error.to_string()))?.dev() as rustix::fs::Dev;
         let major = rustix::fs::major(number);
         let minor = rustix::fs::minor(number);
         let device = Self { folder, counters: format!("/sys/dev/block/{major}:{minor}/stat").into() };
-        let advice =
-            "its file system shows no block device; choose a folder on ext4, f2fs or xfs, outside of a container";
-        device.writes().map(|_| device).map_err(|_| wrong(advice.to_owned()))
+        device.writes().map(|_| device).map_err(|_| BenchError::NoBlockDevice(directory.to_owned()))
     }
 
     /// Writes the kernel's cache of the file system.
@@ -76,7 +75,8 @@ mod tests {
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
     fn a_folder_without_a_device_is_refused_with_advice() {
-        let error = Device::of(Path::new("/proc")).unwrap_err().to_string();
-        assert!(error.contains("/proc") && error.contains("choose a folder"), "{error}");
+        let error = Device::of(Path::new("/proc")).unwrap_err();
+        assert!(error.to_string().contains("/proc: no block device"), "{error}");
+        assert!(error.hint().is_some_and(|hint| hint.contains("choose a directory")), "{error}");
     }
 }

@@ -11,8 +11,8 @@ impl fmt::Display for Wears {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "| where the messages go | program | messages a second | KiB a message | writes a message | \
-             times the floor | GB a day | longest PUBACK, ms |"
+            "| destination | program | msg/s | KiB per message | writes per message | \
+             ratio to floor | GB/day | max PUBACK latency (ms) |"
         )?;
         writeln!(f, "|---|---|{}", "---:|".repeat(6))?;
         let floor = self.rows.first().map_or(0.0, super::Wear::bytes_per_message);
@@ -29,7 +29,7 @@ impl fmt::Display for Wears {
             writeln!(f, "| {} | {} | {} |", one.title, one.program, cells.join(" | "))?;
         }
         for (one, failure) in self.rows.iter().filter_map(|one| Some((one, one.failure.as_ref()?))) {
-            writeln!(f, "\n{} failed in the row {}: {failure}", one.program, one.row)?;
+            writeln!(f, "\n{} failed in benchmark {}: {failure}", one.program, one.row)?;
         }
         Ok(())
     }

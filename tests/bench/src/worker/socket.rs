@@ -78,13 +78,13 @@ impl Worker {
             slot.pending.clear();
             let n = match stream.read(&mut self.scratch[carried..carried + room]) {
                 Ok(0) if slot.client.is_connected() => return self.fail(at, "the broker closed the connection"),
-                Ok(0) => return self.fail(at, "the broker closed the connection and did not answer CONNECT"),
+                Ok(0) => return self.fail(at, "the broker closed the connection before sending CONNACK"),
                 Ok(n) => n,
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
                     slot.pending.extend_from_slice(&self.scratch[..carried]);
                     return;
                 }
-                Err(error) => return self.fail_io(at, "reading", &error),
+                Err(error) => return self.fail_io(at, "read from", &error),
             };
             let now_ns = self.clock.now_ns();
             let bytes = &self.scratch[..carried + n];
@@ -115,7 +115,7 @@ impl Worker {
                     // The last data from the broker may contain the reason for the close.
                     slot.is_closing = true;
                     self.read(at);
-                    return self.fail_io(at, "writing", &error);
+                    return self.fail_io(at, "write to", &error);
                 }
             }
             slot.written_at_ns = now_ns;
@@ -134,12 +134,14 @@ impl Worker {
 
     pub(super) fn fail_io(&mut self, at: usize, doing: &str, error: &io::Error) {
         let hint = match error.kind() {
-            io::ErrorKind::AddrNotAvailable => ": no local port is free, of which one address has about 28,000",
-            _ if error.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error()) => ": see `ulimit -n`",
+            io::ErrorKind::AddrNotAvailable => " (hint: out of local ports; each address has about 28,000)",
+            _ if error.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error()) => {
+                " (hint: raise the open file limit with `ulimit -n`)"
+            }
             _ => "",
         };
-        let doing = if self.slots[at].client.is_connected() { doing } else { "connecting" };
-        self.fail(at, &format!("{doing}, {}: {error}{hint}", self.address));
+        let doing = if self.slots[at].client.is_connected() { doing } else { "connect to" };
+        self.fail(at, &format!("failed to {doing} {}: {error}{hint}", self.address));
     }
 
     pub(super) fn fail(&mut self, at: usize, why: &str) {

@@ -67,11 +67,11 @@ fn a_device_gets_a_token_of_its_own_and_may_ask_again_until_it_has_used_it() {
     assert_eq!(code(&broker, &with_token(&lost)), WRONG);
     assert_eq!(may_write(&mut Client::open(broker.addr(), &with_token(&answer)), ["meters/m-1", "x"]), [true, false]);
     let mut client = stranger(&broker);
-    assert_refused(&ask(&mut client, json!({"deviceName": "m-1"})), "taken");
+    assert_refused(&ask(&mut client, json!({"deviceName": "m-1"})), "already in use");
     let unnamed = ask(&mut client, json!({}));
     assert_eq!(listed(&broker, "--registered --group meters").len(), 2);
     assert_eq!(device(&broker, &format!("show {}", unnamed["deviceName"].as_str().expect("a name")))["claim"], "k");
-    assert_refused(&ask(&mut client, json!({"deviceName": "m-3"})), "its number of devices");
+    assert_refused(&ask(&mut client, json!({"deviceName": "m-3"})), "its device limit");
     assert_eq!(device(&broker, "claim ls")["claims"][0]["used"], 2);
     assert!(!broker.stderr().contains("pd_"));
 }
@@ -92,14 +92,14 @@ fn a_stranger_gets_nothing_but_what_the_claim_allows() {
     device(&broker, "create van --user m-van");
     assert_eq!(ask(&mut client, json!({"provisionDeviceSecret": "guess"}))["status"], "NOT_FOUND");
     for (request, words) in [
-        (json!({"deviceName": "pump"}), "has to match m-*"),
-        (json!({"deviceName": "m-/#"}), "has to match"),
-        (json!({"deviceName": "m-admin"}), "taken"),
-        (json!({"deviceName": "m-known"}), "taken"),
-        (json!({"deviceName": "m-van"}), "taken"),
-        (json!({"credentialsType": "ACCESS_TOKEN", "token": "1234"}), "makes the credentials"),
-        (json!({"csr": "x"}), "signs no certificates"),
-        (json!({"deviceName": 7}), "is to be JSON"),
+        (json!({"deviceName": "pump"}), "must match \"m-*\""),
+        (json!({"deviceName": "m-/#"}), "must match"),
+        (json!({"deviceName": "m-admin"}), "already in use"),
+        (json!({"deviceName": "m-known"}), "already in use"),
+        (json!({"deviceName": "m-van"}), "already in use"),
+        (json!({"credentialsType": "ACCESS_TOKEN", "token": "1234"}), "device-supplied credentials are not supported"),
+        (json!({"csr": "x"}), "certificate signing is not enabled"),
+        (json!({"deviceName": 7}), "must be a JSON object"),
     ] {
         assert_refused(&ask(&mut client, request), words);
     }
@@ -116,13 +116,13 @@ fn with_manual_approval_a_device_waits_for_the_operator() {
     let broker = broker(&place, "", "--count 9 --approve manual");
     let mut client = stranger(&broker);
     for _ in 0..2 {
-        assert_refused(&ask(&mut client, json!({"deviceName": "m-1"})), "waits for approval");
+        assert_refused(&ask(&mut client, json!({"deviceName": "m-1"})), "is pending approval");
     }
-    assert_refused(&ask(&mut client, json!({})), "needs a deviceName");
+    assert_refused(&ask(&mut client, json!({})), "`deviceName` is required");
     assert_eq!(listed(&broker, "--pending --tag claim_address=127.0.0.1"), ["m-1"]);
     device(&broker, "approve m-1");
     assert_eq!(code(&broker, &with_token(&ask(&mut client, json!({"deviceName": "m-1"})))), 0);
-    ran::against(&broker, "device approve m-1").failed(1, &["does not wait"]);
+    ran::against(&broker, "device approve m-1").failed(1, &["is not pending approval"]);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn a_certificate_request_gets_a_certificate_for_the_claimed_name_alone() {
             ask(&mut stranger(&broker), json!({"deviceName": name, "csr": place.read(&format!("{name}.pem"))}));
         assert_eq!(answer["credentialsType"], "X509_CERTIFICATE", "{answer}");
         // Regression: a second request got a token, while the holder of the certificate could still become the device.
-        assert_refused(&ask(&mut stranger(&broker), json!({"deviceName": name})), "taken");
+        assert_refused(&ask(&mut stranger(&broker), json!({"deviceName": name})), "already in use");
         write(&place, "own.crt", answer["credentialsValue"].as_str().expect("a certificate"));
         let [ca, crt, key] = ["ca.pem", "own.crt", &format!("{name}.key")].map(|file| place.path(file));
         let publish = |topic: &str| {
@@ -181,5 +181,5 @@ fn the_secret_of_the_guide_is_refused() {
     let guide = include_str!("../../../../docs/guides/devices.md");
     let secret = guide.lines().find_map(|line| line.strip_prefix("provisionDeviceSecret")).expect("an example").trim();
     let words = format!("device claim create --secret {secret} --names m-* --count 1");
-    ran::against(&Broker::start(), &words).failed(1, &["published example"]);
+    ran::against(&Broker::start(), &words).failed(1, &["must not be the example value"]);
 }

@@ -81,7 +81,7 @@ fn of_two_devices_with_one_identifier_one_stays_and_the_alarm_names_both() {
     assert_eq!(from(2, &broker, &pump).err(), Some(0x9F));
     stays.ping();
     let overview = ran::against(&broker, "top --once --json").stdout;
-    assert!(overview.contains("the one at 127.0.0.3 stays, the one at 127.0.0.2 waits"), "{overview}");
+    assert!(overview.contains("keeping the one at 127.0.0.3 and blocking the one at 127.0.0.2"), "{overview}");
     stays.disconnect();
     eventually("the identifier is free", || from(2, &broker, &pump).is_ok());
 }

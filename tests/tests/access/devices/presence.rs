@@ -88,7 +88,7 @@ fn a_new_subscriber_gets_all_devices_through_a_small_window() {
 fn after_a_restart_only_the_devices_that_stay_away_become_offline() {
     for is_crash in [true, false] {
         let place = Place::new();
-        let mut broker = start(&place, "[devices]\ngrace = '3s'");
+        let mut broker = start(&place, "[devices]\ngrace_period = '3s'");
         let mut watcher = watch(&broker, "$device/#");
         let connections = ["away", "back"].map(|id| Client::v5(broker.addr(), id));
         assert_eq!([next(&mut watcher), next(&mut watcher)], ["away true 1 connected", "back true 1 connected"]);
@@ -117,7 +117,7 @@ fn after_a_restart_only_the_devices_that_stay_away_become_offline() {
 #[ignore = "slow"]
 fn the_queue_gets_each_number_once_over_crashes() {
     let place = Place::new();
-    let mut broker = start(&place, "[devices]\ngrace = '1s'\n[log]\nlevel = 'warn'");
+    let mut broker = start(&place, "[devices]\ngrace_period = '1s'\n[log]\nlevel = 'warn'");
     ran::against(&broker, "queue create presence").printed(0, &[]);
     let addr = broker.addr();
     let is_over = AtomicBool::new(false);
@@ -172,7 +172,7 @@ fn a_change_that_the_full_queue_refuses_is_counted_and_reaches_the_subscribers()
 #[test]
 fn the_unregistered_clients_seen_last_are_remembered() {
     let place = Place::new();
-    let broker = start(&place, "[devices]\nremember = 3");
+    let broker = start(&place, "[devices]\nmax_unregistered = 3");
     device(&broker, "create old --no-secret");
     let _online = Client::v5(broker.addr(), "first");
     for id in ["old", "z1", "y2", "x3", "w4", "v5"] {
@@ -187,7 +187,8 @@ fn the_unregistered_clients_seen_last_are_remembered() {
 #[ignore = "slow"]
 fn a_user_with_most_of_the_remembered_clients_loses_first() {
     let place = Place::new();
-    let broker = start(&place, "[devices]\nremember = 10\n[access]\nallow_anonymous = true\nusers = ['x:x', 'y:y']");
+    let broker =
+        start(&place, "[devices]\nmax_unregistered = 10\n[access]\nallow_anonymous = true\nusers = ['x:x', 'y:y']");
     let visit = |user: &str, id: &str| code(&broker, &connect(Version::V5, id).user(user).password(user.as_bytes()));
     assert_eq!(visit("y", "pump"), 0);
     (0..40).for_each(|number| assert_eq!(visit("x", &format!("x{number}")), 0));
@@ -201,5 +202,5 @@ fn without_the_registry_its_topics_are_ordinary() {
     let broker = start(&place, "[devices]\nregistry = false");
     Client::v5(broker.addr(), "pump").publish_retained("$device/pump/presence", "own", 1);
     assert_eq!(watch(&broker, "$device/#").recv().text(), "own");
-    ran::against(&broker, "device ls").failed(1, &["runs without devices"]);
+    ran::against(&broker, "device ls").failed(1, &["without support for managing devices"]);
 }

@@ -88,8 +88,8 @@ fn delayed_messages_of_a_device_are_judged_by_its_present_groups() {
     device(&broker, "update p2 --group others");
     device(&broker, "rm p3");
     add(&broker, "p3 --group pumps");
-    let _lines = ["p2", "p3"].map(|id| broker.wait_for_line(&format!("the delayed message of {id}")));
-    assert!(!broker.stderr().contains("the delayed message of p1"));
+    let _lines = ["p2", "p3"].map(|id| broker.wait_for_line(&format!("dropping delayed message client={id:?}")));
+    assert!(!broker.stderr().contains(r#"dropping delayed message client="p1""#));
     assert!(ran::against(&broker, "audit").stdout.contains("updateDevice p1 (groups, secret)"));
 }
 
@@ -132,7 +132,7 @@ fn a_secret_comes_before_tokens_and_the_hook_whose_users_get_the_groups_of_their
 /// Regression: a device waited behind the wrong guesses from its address, and its login took 300 bytes in the throttle.
 #[test]
 fn guesses_are_delayed_and_the_right_secret_is_not() {
-    const DELAY: &str = "wrong passwords before";
+    const DELAY: &str = "delaying login after failed attempts";
     let place = place();
     let mut broker = start(&place, CONFIG);
     let secret = add(&broker, "p1");
@@ -161,8 +161,8 @@ fn a_removed_device_leaves_no_session_no_will_and_no_presence() {
     watch(&broker, "#").expect_no_publish_before_ping();
     assert_eq!((listed(&broker, ""), code(&broker, &resume(&secret))), (vec![], WRONG));
     assert!(!Client::open(broker.addr(), &resume(&add(&broker, "p1"))).session_present());
-    ran::against(&broker, "device rm p9").failed(1, &["there is no device \"p9\""]);
-    ran::against(&broker, "device create p2 p1").failed(1, &["\"p1\" exists already"]);
+    ran::against(&broker, "device rm p9").failed(1, &["device \"p9\" not found"]);
+    ran::against(&broker, "device create p2 p1").failed(1, &["\"p1\" already exists"]);
     assert_eq!(listed(&broker, ""), ["p1"]);
 }
 
@@ -193,5 +193,5 @@ fn lists_select_and_page_over_registered_and_seen_devices() {
         [&shown["version"], &shown["messages"], &shown["enrolment"]],
         [&json!("3.1.1"), &json!(1), &json!("seen")]
     );
-    ran::against(&broker, "device show m2400").printed(0, &["offline for", "hall=north", "1 connects"]);
+    ran::against(&broker, "device show m2400").printed(0, &["offline for", "hall=north", "1 connections"]);
 }

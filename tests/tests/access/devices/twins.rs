@@ -115,14 +115,14 @@ fn twins_are_off_by_default_and_exclude_a_bridge_that_takes_their_requests() {
     let mut cloud = watch(&broker, "$aws/#");
     Client::v5(broker.addr(), "").publish(&format!("{SHADOW}/get"), "{}", 1);
     assert_eq!(cloud.recv().topic, format!("{SHADOW}/get"));
-    ran::against(&broker, "device twin pump").failed(1, &["set devices.twin = true"]);
+    ran::against(&broker, "device twin pump").failed(1, &["set `devices.twin = true`"]);
 
     let place = Place::new();
     let bridge = "[bridges.cloud]\naddress = 'mqtt://127.0.0.1:1'\n[[bridges.cloud.out]]\ntopic = '$aws/#'\n";
     write(&place, "both.toml", &format!("{TWINS}{bridge}"));
     let story = Launch::new().args(&["--config", &place.path("both.toml")]).refusal();
-    assert!(story.contains("bridges.cloud.out") && story.contains("answers them itself"), "{story}");
+    assert!(story.contains("bridges.cloud.out") && story.contains("this broker also handles them"), "{story}");
     let broker = start(&place, &format!("{TWINS}{bridge}except = ['$aws/things/+/shadow/#']"));
     ran::against(&broker, "bridge create second mqtt://127.0.0.1:1 --out $aws/things/pump/#")
-        .failed(1, &["answers them"]);
+        .failed(1, &["also handles them"]);
 }

@@ -104,7 +104,7 @@ fn the_side_without_voters_reads_and_keeps_publishes_in_its_outbox() {
     let with_outbox =
         |end: u64| [numbered(0..10), (20..end).map(|number| (NO_OFFSET, number.to_string())).collect()].concat();
     assert_eq!(records(&sites.nodes[1]), with_outbox(1_000));
-    against(&sites.nodes[1], "log ls").printed(0, &["out of reach", "in the outbox", "node0 (down)"]);
+    against(&sites.nodes[1], "log ls").printed(0, &["unreachable", "in the outbox", "node0 (down)"]);
     sites.nodes[1].kill9();
     sites.nodes[1].start_again();
     publish_numbers(&sites.nodes[1], "t", 1_000..1_500);
@@ -124,7 +124,7 @@ fn a_promoted_node_goes_on_and_the_old_voter_follows() {
     let mut nodes = Cluster::start_with(2, DATA).nodes;
     create(&nodes, "");
     publish_numbers(&nodes[0], "t", 0..10);
-    against(&nodes[1], "cluster promote --accept-loss").failed(1, &["enough voters answer"]);
+    against(&nodes[1], "cluster promote --accept-loss").failed(1, &["a quorum of voters is reachable"]);
     nodes[0].kill9();
     publish_numbers(&nodes[1], "t", 10..20);
     json(&nodes[1], &["cluster", "promote", "--accept-loss"]);
@@ -156,7 +156,7 @@ fn records_stay_for_as_long_as_any_replica_has_room() {
         let _follower = lone(1, &["--disk-limit", limit, "--join", &invite(&head)]);
         assert_eq!(await_chain(&head, 2), [0, 1]);
         publish_noise(&head);
-        drop(head.wait_for_line("for lack of room"));
+        drop(head.wait_for_line("evicting oldest log records"));
         if has_room {
             let mut reader = worker(&head, "$log/l/from/0");
             (0..400).for_each(|offset| assert_eq!(header(&reader.recv(), "primer-offset"), Some(offset)));
@@ -219,9 +219,9 @@ fn a_node_that_has_adopted_its_files_brings_its_new_records_into_the_cluster() {
     lose_store(&mut first);
     publish_numbers(&first, "$log/l", 5_000..5_003);
     json(&first, &["cluster", "join", &invite(&second)]);
-    let _line = second.wait_for_line("Lost node");
-    let _line = second.wait_for_line("takes the vote");
-    let _line = first.wait_for_line("had two histories");
+    let _line = second.wait_for_line("failing over its sessions");
+    let _line = second.wait_for_line("promoting this node to voter");
+    let _line = first.wait_for_line("log diverged");
     let kept = records(&second);
     assert!(kept.iter().map(|(_, text)| text.clone()).eq((0..5_003).map(|number| number.to_string())));
     eventually("both nodes have the same records", || records(&first) == kept);
@@ -253,7 +253,7 @@ fn a_damaged_block_and_an_old_disk_are_repaired() {
         nodes[1].start_again();
         eventually("the node appends", || produce(&nodes[1], number) == 0);
     }
-    let _line = nodes[1].wait_for_line("counts as a new disk");
+    let _line = nodes[1].wait_for_line("resyncing as a new replica");
     await_chain(&nodes[0], 2);
     expect_numbers(&mut worker(&nodes[1], "$log/l/from/0"), 0..10_002);
     await_chain(&nodes[0], 2);
@@ -365,7 +365,7 @@ fn a_node_with_an_outbox_is_not_ready_to_go() {
     nodes[head].kill9();
     await_ready(&nodes[other]);
     publish_numbers(&nodes[other], "t", 0..100);
-    against(&nodes[other], "cluster ready").failed(1, &["records of logs"]);
+    against(&nodes[other], "cluster ready").failed(1, &["log records are not replicated yet"]);
     // Regression: the outbox counted as a local queue, so `leave` refused to wait for it, and advised a purge.
     against(&nodes[other], "cluster ready --json").printed(1, &[r#""only_here":0"#]);
     nodes[head].start_again();

@@ -80,7 +80,7 @@ fn lose_store(node: &mut Broker) {
         |path: &std::path::PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("log-"));
     paths().filter(|path| !is_of_log(path)).for_each(|path| std::fs::remove_file(path).expect("removed"));
     node.start_again();
-    let _line = node.wait_for_line("continues from its files");
+    let _line = node.wait_for_line("recovered log from its files");
     eventually("the log is back", || log(node, "ls")["logs"][0]["name"] == "l");
 }
 

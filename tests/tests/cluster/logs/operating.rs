@@ -21,15 +21,15 @@ fn commands_say_what_they_did_and_what_is_wrong() {
     http.await_words("/metrics", &[r#"primer_log_lag{log="l"} 2"#, r#"primer_log_messages{log="l"} 3"#]);
     http.await_words("/api/v5/logs/l/records?last=true&limit=1", &[r#""payload":"Yw==""#]);
     for (words, error) in [
-        ("create l", "another definition"),
+        ("create l", "a different definition"),
         ("create a/from", "reserved"),
-        ("update l --copies 9", "1 to 5 copies"),
-        ("trim l --before 20261201", "ends at the offset 3"),
-        ("group reset l g --to 4", "ends at the offset 3"),
-        ("read none", "there is no log"),
+        ("update l --copies 9", "copies: must be between 1 and 5"),
+        ("trim l --before 20261201", "past the end of the log (next offset is 3)"),
+        ("group reset l g --to 4", "past the end of the log (next offset is 3)"),
+        ("read none", "log \"none\" not found"),
         ("read l --from then", "an age such as"),
-        ("group rm l none", "there is no group"),
-        ("force-close l --accept-loss", "nothing is lost"),
+        ("group rm l none", "group \"none\" not found"),
+        ("force-close l --accept-loss", "forced recovery is not needed"),
     ] {
         against(&broker, &format!("log {words}")).failed(1, &[error]);
     }
@@ -38,7 +38,8 @@ fn commands_say_what_they_did_and_what_is_wrong() {
     against(&broker, "log show").failed(2, &["<NAME>"]);
     let scratch = ScratchDir::new("logs");
     scratch.write("p.toml", "[logs.l]\nage = 1\ncopies = 0");
-    run(&["serve", "-c", &scratch.arg("p.toml")], b"").said(1, &["p.toml:2", "no such setting", "p.toml:3", "1 to 5"]);
+    run(&["serve", "-c", &scratch.arg("p.toml")], b"")
+        .said(1, &["p.toml:2", "unknown setting", "p.toml:3", "between 1 and 5"]);
 }
 
 #[test]
@@ -88,7 +89,7 @@ fn logs_give_way_at_the_disk_limit() {
     };
     let payload: Vec<u8> = (0..25_000).flat_map(|_| word()).collect();
     (0..200).for_each(|_| assert_eq!(client.publish("$log/l", &payload, 1), 0));
-    let _line = broker.wait_for_line("loses its oldest records for lack of room");
+    let _line = broker.wait_for_line("not enough disk space; evicting oldest log records");
     let all =
         || std::fs::read_dir(broker.dir().join("data")).expect("a folder").flatten().flat_map(|file| file.metadata());
     eventually("the limit holds", || all().map(|file| file.len()).sum::<u64>() <= 36 << 20);
@@ -105,11 +106,11 @@ fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
     let mut reader = worker(&broker, "$log/l/from/earliest");
     let skipped = header(&reader.recv(), "primer-skipped").expect("a gap");
     expect_numbers(&mut reader, skipped as u32 + 1..10_000);
-    let _line = broker.wait_for_line("are damaged");
+    let _line = broker.wait_for_line("skipping corrupt log records");
 
     broker.kill9();
     run(&["store", "check", "--data", &broker.dir().join("data").display().to_string()], b"")
-        .printed(1, &[&format!("{skipped} records cannot")]);
+        .printed(1, &[&format!("{skipped} unreadable records")]);
     let before = files(&broker);
     let all = std::fs::read_dir(broker.dir().join("data")).expect("a folder").flatten().map(|entry| entry.path());
     // The journal and the second copy of the state belong to the store, and name the log.
@@ -118,7 +119,7 @@ fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
     })
     .for_each(|path| std::fs::write(path, "junk").expect("written"));
     broker.start_again();
-    let _line = broker.wait_for_line("continues from its files");
+    let _line = broker.wait_for_line("recovered log from its files");
     log(&broker, "create other");
     log(&broker, "rm other");
     assert_eq!(files(&broker), before);
@@ -142,12 +143,12 @@ fn damage_in_the_open_file_of_a_log_is_reported() {
         std::fs::write(path, bytes).expect("written");
 
         let data = broker.dir().join("data").display().to_string();
-        run(&["store", "check", "--data", &data], b"").printed(1, &["records cannot be read"]);
+        run(&["store", "check", "--data", &data], b"").printed(1, &["unreadable records"]);
         broker.start_again();
-        let _line = broker.wait_for_line("a file is damaged or missing");
+        let _line = broker.wait_for_line("a file is corrupt or missing");
         let status =
             || String::from_utf8_lossy(&crate::cluster::fixture::primer(&broker, &["status"]).stdout).into_owned();
-        eventually("an alarm is raised", || status().contains("records to damaged files"));
+        eventually("an alarm is raised", || status().contains("records to corrupt files"));
     }
 }
 
@@ -172,7 +173,7 @@ fn a_dump_has_records_groups_producers_and_positions() {
     run(&["backup", "--data", &from, &file], b"").text();
     run(&["restore", "--merge", "--data", &to, &file], b"").text();
     let before = files(&new);
-    run(&["restore", "--merge", "--data", &to, &file], b"").failed(1, &["both have a log"]);
+    run(&["restore", "--merge", "--data", &to, &file], b"").failed(1, &["exists in both"]);
     assert_eq!(files(&new), before);
     new.start_again();
     assert_eq!([5_000, 5_001].map(|number| produce(&new, number)), [DUPLICATE, 0]);

@@ -48,8 +48,8 @@ fn the_command_line_filters_finds_last_records_and_exports() {
         printed(&broker, "read l --csv -t p/8").lines().next(),
         Some("offset,time,topic,c,payload.time,payload")
     );
-    against(&broker, "log read l -t a/#/b").failed(1, &["no topic filter"]);
-    against(&broker, "log trim l --before last").failed(1, &["no position"]);
+    against(&broker, "log read l -t a/#/b").failed(1, &["invalid topic filter"]);
+    against(&broker, "log trim l --before last").failed(1, &["cannot be used as a position"]);
     log(&broker, "trim l --before 2");
     assert_eq!(printed(&broker, "last l -t p/7"), "", "retention has removed the topic");
 }
@@ -121,7 +121,7 @@ fn a_reader_gets_only_the_topics_that_it_may_read() {
     assert_eq!(members[0].subscribe("$dead/$log/l", 1), 0x87, "dead letters can have any topic");
     for command in ["read", "last"] {
         let ran = against(&broker, &format!("log {command} l --raw -u x -P secret"));
-        assert_eq!((&*ran.stdout, ran.stderr.contains("the ACL")), ("own\n", true));
+        assert_eq!((&*ran.stdout, ran.stderr.contains("do not have read access")), ("own\n", true));
     }
 }
 

@@ -104,7 +104,7 @@ fn the_same_with_a_commit_for_each_message_and_with_a_gather_window() {
     });
     run(&Plan {
         name: "gather",
-        args: &["--set", "storage.gather=20ms"],
+        args: &["--set", "storage.commit_delay=20ms"],
         rounds: 10,
         incarnation,
         term_each: 5,

@@ -131,7 +131,7 @@ fn a_bad_option_is_explained() {
         (&["--user", "nobody"][..], &["--user", "NAME:PASSWORD"][..]),
         (&["--user", ":secret"], &["--user", "NAME:PASSWORD"]),
         (&["--set", "mqtt.max_packet_size=1"], &["mqtt.max_packet_size", "from 16"]),
-        (&["--set", "mqtt.max_packet_size=lots"], &["mqtt.max_packet_size", "`lots`"]),
+        (&["--set", "mqtt.max_packet_size=lots"], &["mqtt.max_packet_size", "\"lots\""]),
         (&["--memory-limit=-1"], &["--memory-limit", "-1"]),
         (&["--memory-limit", "0"], &["--memory-limit"]),
         (&["--set", "mqtt.max_connections=0"], &["mqtt.max_connections"]),

@@ -179,7 +179,7 @@ pub(in super::super) fn read<'a>(
     if len == 0 {
         return Ok((Properties::EMPTY, Found::NOTHING));
     }
-    let too_long = || clause::LENGTH.malformed(Version::V5, "the property length does not fit");
+    let too_long = || clause::LENGTH.malformed(Version::V5, "property length exceeds the packet length");
     let bytes = usize::try_from(len).ok().and_then(|len| reader.take(len).ok()).ok_or_else(too_long)?;
     let found = check(bytes, place)?;
     Ok((Properties { bytes }, found))
@@ -222,13 +222,11 @@ pub(super) fn check(bytes: &[u8], place: PropertyPlace) -> Result<Found, Violati
 #[cold]
 fn misplaced(id: u8, place: PropertyPlace) -> Violation {
     match (place, id) {
-        (PropertyPlace::PublishToServer, id::SUBSCRIPTION_ID) => {
-            clause::SUBSCRIPTION_ID_TO_SERVER.protocol(Version::V5, "a client's PUBLISH has a subscription identifier")
-        }
-        (PropertyPlace::DisconnectToClient, id::SESSION_EXPIRY) => {
-            clause::EXPIRY_TO_CLIENT.protocol(Version::V5, "a server's DISCONNECT has a session expiry interval")
-        }
-        _ => clause::PROPERTY_UNKNOWN.malformed(Version::V5, "a property that this packet does not have"),
+        (PropertyPlace::PublishToServer, id::SUBSCRIPTION_ID) => clause::SUBSCRIPTION_ID_TO_SERVER
+            .protocol(Version::V5, "PUBLISH from a client must not contain a subscription identifier"),
+        (PropertyPlace::DisconnectToClient, id::SESSION_EXPIRY) => clause::EXPIRY_TO_CLIENT
+            .protocol(Version::V5, "DISCONNECT from a server must not contain a session expiry interval"),
+        _ => clause::PROPERTY_UNKNOWN.malformed(Version::V5, "invalid property for this packet type"),
     }
 }
 
@@ -265,5 +263,5 @@ fn repeated(id: u8) -> Violation {
         id::SERVER_REFERENCE => "MQTT5 3.2.2.3.16",
         _ => "MQTT5 2.2.2.2",
     };
-    Violation::protocol(section, "a property stands twice")
+    Violation::protocol(section, "duplicate property")
 }

@@ -172,41 +172,40 @@ fn flag(reader: &mut PacketReader<'_>, clause: &'static str) -> Result<bool, Vio
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(Violation::protocol(clause, "a property that is 0 or 1 is neither")),
+        _ => Err(Violation::protocol(clause, "boolean property must be 0 or 1")),
     }
 }
 
 fn response_topic<'a>(reader: &mut PacketReader<'a>) -> Result<&'a str, Violation> {
     let text = reader.string()?;
-    topic::check_topic(text)
-        .map_err(|_| clause::RESPONSE_TOPIC.protocol(Version::V5, "the response topic is no topic name"))?;
+    topic::check_topic(text).map_err(|_| clause::RESPONSE_TOPIC.protocol(Version::V5, "invalid response topic"))?;
     Ok(text)
 }
 
 fn subscription_id(reader: &mut PacketReader<'_>) -> Result<u32, Violation> {
     match reader.varint()? {
-        0 => Err(Violation::protocol("MQTT5 3.8.2.1.2", "the subscription identifier is zero")),
+        0 => Err(Violation::protocol("MQTT5 3.8.2.1.2", "subscription identifier must not be 0")),
         value => Ok(value),
     }
 }
 
 fn receive_maximum(reader: &mut PacketReader<'_>) -> Result<u16, Violation> {
     match reader.u16()? {
-        0 => Err(Violation::protocol("MQTT5 3.1.2.11.3", "the receive maximum is zero")),
+        0 => Err(Violation::protocol("MQTT5 3.1.2.11.3", "Receive Maximum must not be 0")),
         value => Ok(value),
     }
 }
 
 fn maximum_packet_size(reader: &mut PacketReader<'_>) -> Result<u32, Violation> {
     match reader.u32()? {
-        0 => Err(Violation::protocol("MQTT5 3.1.2.11.4", "the maximum packet size is zero")),
+        0 => Err(Violation::protocol("MQTT5 3.1.2.11.4", "Maximum Packet Size must not be 0")),
         value => Ok(value),
     }
 }
 
 fn topic_alias(reader: &mut PacketReader<'_>) -> Result<u16, Violation> {
     match reader.u16()? {
-        0 => Err(clause::ALIAS_ZERO.with(Version::V5, ReasonCode::TOPIC_ALIAS_INVALID, "the topic alias is zero")),
+        0 => Err(clause::ALIAS_ZERO.with(Version::V5, ReasonCode::TOPIC_ALIAS_INVALID, "topic alias must not be 0")),
         value => Ok(value),
     }
 }

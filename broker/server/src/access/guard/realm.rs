@@ -205,7 +205,7 @@ impl Realm {
     fn cite(&self, line: &AclLine) -> String {
         match (&line.in_file, &self.acl_file) {
             (Some((number, text)), Some(path)) => format!("{}, line {number}: {text}", path.display()),
-            _ => format!("a rule of `primer acl`: {}", line.rule),
+            _ => format!("ACL rule: {}", line.rule),
         }
     }
 
@@ -215,7 +215,7 @@ impl Realm {
             match authority.ask(node, attempt).await {
                 AuthDecision::NotMine(denial) => pending = pending.or(denial),
                 AuthDecision::Yes { user: Some(user), .. } if self.knows(&user) => {
-                    return AuthDecision::No((ReasonCode::NOT_AUTHORIZED, "the user has to log in with a password"));
+                    return AuthDecision::No((ReasonCode::NOT_AUTHORIZED, "this user must log in with a password"));
                 }
                 decision => return decision,
             }
@@ -265,21 +265,19 @@ impl Realm {
         if let Some(rule) = self.rights(identity).and_then(|rights| rights.explain(topic, action == Action::Write)) {
             return Some(rule);
         }
-        let who = identity
-            .proven()
-            .map_or_else(|| "a client without a proven user".to_owned(), |user| format!("the user {user}"));
+        let who = identity.proven().map_or_else(|| "anonymous clients".to_owned(), |user| format!("user {user:?}"));
         let who = match identity.grant.as_ref().filter(|grant| !grant.groups.is_empty()) {
             Some(grant) => format!("{who} (groups: {})", grant.groups.join(", ").escape_debug()),
             None => who,
         };
         let verb = if action == Action::Read { "read" } else { "write" };
         if let Some(path) = self.roles.as_ref().and(self.rules_file.as_ref()) {
-            return Some(format!("the roles in {} do not let {who} {verb} it", path.display()));
+            return Some(format!("no role in {} allows {who} to {verb} this topic", path.display()));
         }
         self.acl.as_ref()?;
         Some(self.covering_rule(identity, Access::Deny, topic).unwrap_or_else(|| match &self.rules_file {
-            Some(path) => format!("no line of {} lets {who} {verb} it", path.display()),
-            None => format!("no rule of `primer acl` lets {who} {verb} it"),
+            Some(path) => format!("no rule in {} allows {who} to {verb} this topic", path.display()),
+            None => format!("no ACL rule allows {who} to {verb} this topic"),
         }))
     }
 
@@ -315,9 +313,8 @@ type Parsed<T> = (Arc<T>, String);
 fn read_passwords(path: &Path) -> Result<Parsed<Passwords>, AccessError> {
     let (file, is_public) = read(path)?;
     if is_public {
-        let advice =
-            "anybody on this machine can read the password hashes: chmod 0600, or 0640 with the broker's group";
-        tracing::warn!(file = %path.display(), "{advice}");
+        let hint = "run `chmod 0600` on the file, or `chmod 0640` if it belongs to the broker's group";
+        tracing::warn!(path = %path.display(), hint, "password file is world-readable");
     }
     let content = Passwords::parse(&file).map_err(|source| AccessError::Passwords { path: path.to_owned(), source })?;
     Ok((Arc::new(content), fingerprint(&file)))
@@ -342,7 +339,7 @@ pub(super) fn read(path: &Path) -> Result<(Vec<u8>, bool), AccessError> {
     let failed = |source| AccessError::Read { path: path.to_owned(), source };
     let kind = std::fs::metadata(path).map_err(failed)?.file_type();
     if kind.is_fifo() || kind.is_socket() {
-        return Err(failed(io::Error::other("it is no regular file"))); // reading a pipe would block
+        return Err(failed(io::Error::other("not a regular file"))); // reading a pipe would block
     }
     let file = File::open(path).map_err(failed)?;
     let is_public = file.metadata().map_err(failed)?.permissions().mode() & 0o004 != 0;

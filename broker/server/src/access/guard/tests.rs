@@ -164,14 +164,14 @@ fn a_file_that_cannot_be_used_is_named_with_its_line() {
             files: AccessFiles { password_file, acl_file, ..AccessFiles::default() },
             ..AccessOptions::default()
         };
-        whole(&Guard::load(options).unwrap_err())
+        crate::diagnostics::with_inline_hint(&Guard::load(options).unwrap_err().into())
     };
     let error = load(Some(&passwords), None);
-    for word in ["the password file ", "/passwords: line 2: ", "`bob` is not hashed", "primer user hash"] {
+    for word in ["invalid password file ", "/passwords: line 2: ", "\"bob\" is not hashed", "primer user hash"] {
         assert!(error.contains(word), "no {word:?} in {error}");
     }
     let error = load(None, Some(&rules));
-    for word in ["the ACL file ", "/acl: line 3: `topic what is this`", "`what` is no access"] {
+    for word in ["invalid ACL file ", "/acl: line 3: \"topic what is this\"", "or deny, got \"what\""] {
         assert!(error.contains(word), "no {word:?} in {error}");
     }
     let error = load(Some(&place.file("nowhere")), None);

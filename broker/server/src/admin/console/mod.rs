@@ -25,6 +25,7 @@ use primer_core::{
     commit::{Accepted, Outcome, Refused},
     topic,
 };
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::{
     ReasonCode,
     codec::{
@@ -83,7 +84,7 @@ pub use primer::internal::cluster::Replies;
 /// Client identifier of the console's publishes and changes, as in EMQX.
 const CLIENT_ID: &str = "http_api";
 
-const OWN_TOPIC: &str = "the topic is the broker's own";
+const OWN_TOPIC: &str = "topic is reserved for the broker";
 
 /// Time for a connection to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -352,7 +353,7 @@ impl Console {
         let limits = &self.hub.settings.options().protocol;
         let plain = targets::undelayed(topic);
         let (code, text) = if let Err(error) = topic::check_topic(topic) {
-            (ReasonCode::TOPIC_NAME_INVALID, format!("the topic {error}"))
+            (ReasonCode::TOPIC_NAME_INVALID, format!("invalid publish topic {topic:?}: {error}"))
         } else if Address::of(plain).needs_connection()
             || !self.hub.access.decider.may_publish(identity, plain, *qos, *retain)
         {
@@ -360,12 +361,15 @@ impl Console {
         } else if topic.len() + properties.len() + payload.len() > limits.packet_bytes_max as usize {
             (
                 ReasonCode::PACKET_TOO_LARGE,
-                format!("a message has at most {} bytes (mqtt.max_packet_size)", limits.packet_bytes_max),
+                format!("message exceeds `mqtt.max_packet_size` ({} bytes)", limits.packet_bytes_max),
             )
         } else if *qos > limits.qos_max {
-            (ReasonCode::QOS_NOT_SUPPORTED, "the QoS is above mqtt.max_qos".to_owned())
+            (
+                ReasonCode::QOS_NOT_SUPPORTED,
+                format!("QoS {} exceeds `mqtt.max_qos` ({})", *qos as u8, limits.qos_max as u8),
+            )
         } else if *retain && !limits.retain_available {
-            (ReasonCode::RETAIN_NOT_SUPPORTED, "mqtt.retain_available is off".to_owned())
+            (ReasonCode::RETAIN_NOT_SUPPORTED, "retained messages are disabled by `mqtt.retain_available`".to_owned())
         } else {
             return Ok(());
         };
@@ -506,7 +510,8 @@ impl Console {
             let _ = end::end_session(&self.hub, &session);
         }
         if discards && !session.lock().has_ended() {
-            return Err(SessionError::Refused("the client has connected again: ban the client first".to_owned()));
+            let error = Diagnostic::new(format!("client {client:?} reconnected before its session could be deleted"));
+            return Err(SessionError::Refused(error.with_hint("ban the client first")));
         }
         Ok(())
     }
@@ -524,7 +529,8 @@ impl Console {
     ) -> Result<(), SessionError> {
         let hub = &*self.hub;
         let session = self.own_session(client)?;
-        let refused = |why: &dyn Display| SessionError::Refused(format!("the filter {why}"));
+        let refused =
+            |why: &dyn Display| SessionError::Refused(format!("cannot change subscription {whole:?}: {why}").into());
         topic::check_filter(whole).map_err(|error| refused(&error))?;
         let is_shared = topic::split_shared(whole).map_err(|error| refused(&error))?.is_some();
         if let Some(why) =
@@ -537,7 +543,7 @@ impl Console {
         if let Some(FilterAddress::Queue { name, group, .. }) = options.and(hub.settings.address_of(whole))
             && let Ok(queue) = hub.plane.node.queue(name)
         {
-            queue.group(group).map_err(|error| SessionError::Refused(error.to_string()))?;
+            queue.group(group).map_err(|error| SessionError::Refused(error.into()))?;
             if let Some(known) = queue.backend().known_everywhere() {
                 // Absent nodes learn of the change when they return.
                 let _ = known.wait().await;
@@ -550,7 +556,7 @@ impl Console {
         {
             bookmark = Some(
                 LogFeed::new(&hub.plane.node, log_feed::Selection { log: name, group, filter: form.suffix }, from)
-                    .map_err(|error| SessionError::Refused(error.to_string()))?
+                    .map_err(|error| SessionError::Refused(error.into()))?
                     .bookmark,
             );
         }
@@ -561,7 +567,7 @@ impl Console {
             stored::set(hub, &session, whole, value.as_deref());
             if stored::get(&hub.plane, &session, whole).is_some() != value.is_some() && !session.lock().has_ended() {
                 stored::set(hub, &session, whole, None);
-                return Err(refused(&"has too many levels"));
+                return Err(refused(&"topic filter has too many levels"));
             }
             subscribe::tell_cluster(&hub.plane, rows, &session, std::iter::once((whole, value)))
         };
@@ -602,19 +608,19 @@ impl Console {
             )
         };
         if is_contradictory {
-            Some("is shared, and cannot have No Local [MQTT-3.8.3-4]")
+            Some("shared subscriptions cannot use No Local [MQTT-3.8.3-4]")
         } else if matches!(address, Some(FilterAddress::Invalid(_) | FilterAddress::Browse { .. })) {
-            Some("names no topics and no queue")
+            Some("filter does not refer to a topic or a queue")
         } else if state.rights.reader().is_some_and(|reader| reading(reader) == Reading::None) {
-            Some("is denied to the client by the ACL")
+            Some("client is not authorized to subscribe")
         } else if state.durable.is_some() && hub.plane.storage().is_some_and(|one| one.takes_writes().is_err()) {
-            Some("cannot be stored: the disk takes no writes")
+            Some("failed to store the subscription because the disk is not writable")
         } else if address.and(state.consuming.as_ref()).is_some_and(|all| all.len() >= QUEUES_CONSUMED_MAX) {
-            Some("names one queue too many for a session")
+            Some("session has reached its limit of queue subscriptions")
         } else if state.subscriptions.filters().len() >= SUBSCRIPTIONS_MAX
             || state.memory.is_exhausted(&hub.plane.budget)
         {
-            Some("does not fit into the memory of the session")
+            Some("session has reached its subscription or memory limit")
         } else {
             None
         }
@@ -688,9 +694,10 @@ fn outcome(
         }
         match acks.release().expect("every destination has answered") {
             Outcome::Committed(proof) => Ok(proof.reached()),
-            Outcome::Refused { why, .. } => {
-                Err(PublishError { code: refusal::code_of(&hub.settings, why), text: why.to_string() })
-            }
+            Outcome::Refused { why, .. } => Err(PublishError {
+                code: refusal::code_of(&hub.settings, why),
+                text: crate::diagnostics::with_inline_hint(&why.into()),
+            }),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use primer_core::message::Message;
+use primer_diagnostic::{Diagnostic, Hint};
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions};
 
 use crate::access::Identity;
@@ -80,12 +81,22 @@ pub struct SessionMessage {
 #[non_exhaustive]
 pub enum SessionError {
     /// The session does not exist.
-    #[error("this node has no session with that client identifier")]
+    #[error("session not found on this node")]
     Unknown,
     /// Only the leader can change the session.
-    #[error("the session is at the node {0}: ask that node")]
+    #[error("session is owned by node {0:?}")]
     Elsewhere(String),
     /// The change is not possible.
     #[error("{0}")]
-    Refused(String),
+    Refused(Diagnostic),
+}
+
+impl Hint for SessionError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::Unknown => None,
+            Self::Elsewhere(node) => Some(format!("send the request to node {node:?}")),
+            Self::Refused(error) => error.hint.clone(),
+        }
+    }
 }

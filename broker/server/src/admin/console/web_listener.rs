@@ -145,6 +145,11 @@ impl WebListener {
             return turn.was_right();
         }
         turn.was_wrong();
-        events::turned_away(&self.acceptor.hub.stats, actor.peer, true, &"wrong name or password over HTTP");
+        events::turned_away(
+            &self.acceptor.hub.stats,
+            actor.peer,
+            true,
+            &"invalid username or password for HTTP login".into(),
+        );
     }
 }

@@ -74,7 +74,7 @@ fn publish_changes(hub: &Hub, alarms: &[Finding]) {
         }
     });
     for (topic, alarm) in raised {
-        retain(hub, &mut batch, &topic, &serde_json::to_vec(alarm).expect("texts have a JSON form"));
+        retain(hub, &mut batch, &topic, &serde_json::to_vec(alarm).expect("a finding serializes to JSON"));
     }
     for topic in ended {
         retain(hub, &mut batch, &topic, b"");
@@ -89,7 +89,8 @@ fn publish_changes(hub: &Hub, alarms: &[Finding]) {
 fn topic_of(node: &str, alarm: &Finding) -> String {
     let (name, about) = alarm.subject();
     let topic = format!("$SYS/brokers/{node}/alarms/{name}");
-    let named = [&alarm.queue, &alarm.bridge, &alarm.log, &alarm.node, &alarm.client].into_iter().flatten().next();
+    let named =
+        [&alarm.queue, &alarm.bridge, &alarm.log, &alarm.rule, &alarm.node, &alarm.client].into_iter().flatten().next();
     let is_unfit = |letter: char| matches!(letter, '+' | '#') || letter.is_control();
     match about.and(named) {
         Some(subject) => format!("{topic}/{}", subject.replace(is_unfit, "_")),

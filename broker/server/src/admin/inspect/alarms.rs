@@ -1,4 +1,4 @@
-//! Present troubles of a broker, each as a sentence with its cause and a remedy.
+//! Active alarms of a broker, each with a cause and a hint.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use primer::{
     log::{LogInfo, ReplicaInfo},
 };
 use primer_core::{humanize::span, quantity::size_text, queue::name::OF_RULES};
-use serde_json::Map;
+use serde_json::{Map, Value};
 
 use super::overview::queue_row;
 use crate::{
@@ -24,12 +24,11 @@ use crate::{
         Diagnostics,
         incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, Entry, MAY_NOT_SUBSCRIBE, MAY_NOT_WRITE, TAKEN_OVER},
         model::{
-            Finding, Kind, QueueRow,
+            Finding, Incident, Kind, QueueRow,
             Severity::{Fault, Warning},
         },
         packets::list,
     },
-    limits::CERTIFICATE_DAYS_WARNED,
     session::hub::{Hub, Plane},
     sys,
 };
@@ -55,6 +54,9 @@ const NEARLY_FULL: f64 = 0.8;
 /// Age of the oldest message from which a queue without acknowledgements is stalled, in milliseconds.
 pub(super) const STALLED_MS: u64 = 60_000;
 
+/// Maximum number of causes that get their own alarm for one reason. A client can make up any number of them.
+const CAUSES_MAX: usize = 5;
+
 /// Maximum number of alarms.
 const ALARMS_MAX: usize = 50;
 
@@ -69,18 +71,19 @@ pub(crate) async fn between(hub: &Hub, now: &[QueueInfo], before: &[QueueInfo], 
 
 pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     let mut all = Vec::from_iter(
-        sys::store::alarm(hub).map(|text| Finding::new(Fault, "store", text, "see the guide \"Storage\"")),
+        sys::store::problems(hub)
+            .map(|error| Finding::new(Fault, "store", error.message, error.hint.unwrap_or_default())),
     );
     let used = hub.plane.budget.used();
     let limit = hub.plane.budget.limit();
     // Backlogs in memory are trimmed from about two thirds on.
     if used > limit / 2 {
-        let text = format!("{} of {} MiB of memory are used", used >> 20, limit >> 20);
+        let text = format!("memory usage is high: {} of {} MiB", used >> 20, limit >> 20);
         all.push(Finding::new(
             Warning,
             "memory",
             text,
-            "empty the longest queues and sessions, or raise --memory-limit",
+            "drain the largest queues and sessions, or increase `--memory-limit`",
         ));
     }
     all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(&peer)));
@@ -111,9 +114,10 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
 fn of_placement(cluster: &Cluster) -> Option<Finding> {
     let rebalancing = cluster.peers().into_iter().filter(|peer| peer.is_steady() && peer.member.is_rebalancing);
     let names: Vec<String> = rebalancing.map(|peer| peer.member.name).collect();
-    let text = format!("data at {} lacks a copy, or has both in one zone", names.join(", "));
-    let advice = "this passes after a change; if not, look for lost, full or slow nodes in `primer cluster status`";
-    (!names.is_empty()).then(|| Finding::new(Warning, "placement", text, advice))
+    let text = format!("data on {} is under-replicated, or has all copies in one zone", names.join(", "));
+    let hint =
+        "this is normal after a cluster change; if it persists, check `primer cluster status` for unhealthy nodes";
+    (!names.is_empty()).then(|| Finding::new(Warning, "placement", text, hint))
 }
 
 fn of_node(peer: &Peer) -> Option<Finding> {
@@ -123,66 +127,71 @@ fn of_node(peer: &Peer) -> Option<Finding> {
 fn trouble_of_node(peer: &Peer) -> Option<Finding> {
     let name = &peer.member.name;
     if let Some(address) = &peer.copy_at {
-        let text = format!("two machines run as the node {name}, the second one at {address}");
-        return Some(Finding::new(Fault, "node_copied", text, "stop the one whose data directory is a copy"));
+        let text = format!("two machines are running as node {name:?}; the second is at {address}");
+        return Some(Finding::new(Fault, "node_copied", text, "stop the machine whose data directory was copied"));
     }
     if !peer.is_steady() {
-        let text = format!("the node {name} does not answer");
-        return Some(Finding::new(Warning, "node", text, "see `primer cluster status`"));
+        let text = format!("node {name:?} is unreachable");
+        return Some(Finding::new(Warning, "node", text, "run `primer cluster status` for details"));
     }
     if peer.member.is_unwritable {
-        let text = format!("the disk of the node {name} takes no writes");
-        return Some(Finding::new(Fault, "node_disk", text, "the log of that node says why: check its disk"));
+        let text = format!("node {name:?} cannot write to its disk");
+        return Some(Finding::new(Fault, "node_disk", text, "check that node's disk and its log"));
     }
     if peer.member.is_draining && !peer.member.is_restarting && !peer.member.is_witness {
-        let text = format!("the node {name} is draining, and serves no devices");
-        return Some(Finding::new(Warning, "node_draining", text, "restart it, or run `primer cluster resume` there"));
+        let text = format!("node {name:?} is draining and does not accept clients");
+        return Some(Finding::new(
+            Warning,
+            "node_draining",
+            text,
+            "restart the node, or run `primer cluster resume` on it",
+        ));
     }
     let link = peer.link.as_ref()?;
     if link.is_slow || link.is_unsteady {
-        let text = format!("the link to the node {name} is slow, or comes and goes");
-        let advice = "check its bandwidth and its MTU in both directions, and the load and the disk of that node";
-        return Some(Finding::new(Warning, "node_link", text, advice));
+        let text = format!("link to node {name:?} is slow or unstable");
+        let hint = "check the bandwidth and MTU in both directions, and that node's load and disk";
+        return Some(Finding::new(Warning, "node_link", text, hint));
     }
     let side = link.skew?.name();
-    let text = format!("the clock of the node {name} is more than a minute {side}");
-    Some(Finding::new(Warning, "clock", text, "set the time on both machines"))
+    let text = format!("clock of node {name:?} is more than a minute {side}");
+    Some(Finding::new(Warning, "clock", text, "synchronize the clocks, for example with NTP"))
 }
 
 fn of_log(log: &LogInfo) -> Vec<Finding> {
     let damage = match &log.replicas[..] {
-        [ReplicaInfo { missing: Some(records @ 1..), .. }] => &format!("has lost {records} records to damaged files"),
-        _ => "has damaged blocks at this node",
+        [ReplicaInfo { missing: Some(records @ 1..), .. }] => &format!("lost {records} records to corrupt files"),
+        _ => "has corrupt blocks on this node",
     };
     let all = [
         (
             log.is_blocked,
             Fault,
             "log_blocked",
-            "is out of reach",
-            "start its replicas and voters: see `primer cluster status`",
+            "is unavailable",
+            "start the nodes that hold or vote on the log; see `primer cluster status`",
         ),
         (
             log.lacks_room,
             Warning,
-            "log_room",
-            "loses old records for lack of room",
-            "raise --disk-limit, or lower max_bytes",
+            "log_disk_full",
+            "is dropping old records because the disk limit was reached",
+            "increase `--disk-limit`, or lower the log's `max_bytes`",
         ),
         (
             log.has_diverged,
             Warning,
             "log_diverged",
-            "had two histories, because this node has run on an old image of its disk",
-            "both are kept, and the log of this node names the offsets that have changed",
+            "diverged because this node was started from an old disk image",
+            "both histories were kept; the broker log lists the offsets that changed",
         ),
         (log.damaged > 0, Warning, "log_damaged", damage, "check the disk"),
     ];
     all.into_iter()
         .filter(|one| one.0)
-        .map(|(_, severity, name, text, advice)| Finding {
+        .map(|(_, severity, name, text, hint)| Finding {
             log: Some(log.name.clone()),
-            ..Finding::new(severity, name, format!("the log {} {text}", log.name), advice)
+            ..Finding::new(severity, name, format!("log {:?} {text}", log.name), hint)
         })
         .collect()
 }
@@ -191,42 +200,33 @@ fn of_eviction(plane: &Plane) -> Option<Finding> {
     let storage = plane.storage()?;
     let Eviction { user, .. } = storage.last_eviction().filter(|last| plane.clock.now_ms() < last.at_ms + RECENT_MS)?;
     let limit = size_text(storage.store().options().budget_bytes);
-    let user = if user.is_empty() { "anonymous publishers".to_owned() } else { format!("user {user}") };
-    let text = format!("the disk limit of {limit} was reached; evicted the oldest messages of {user}");
+    let user = if user.is_empty() { "anonymous publishers".to_owned() } else { format!("user {user:?}") };
+    let text = format!("disk limit ({limit}) reached; evicted the oldest messages of {user}");
     Some(Finding::new(
         Fault,
         "disk_limit",
         text,
-        "consume the backlog, slow that publisher down, or raise --disk-limit",
+        "consume the backlog, slow down the publisher, or increase `--disk-limit`",
     ))
 }
 
 fn of_disk(plane: &Plane) -> Option<Finding> {
     let storage = plane.storage().filter(|storage| storage.admits().is_ok())?;
     let (severity, text) = match storage.admits_kept(&plane.budget) {
-        Err(_) => (Fault, "queues and retained messages have their whole share of the disk, and refuse more"),
-        Ok(()) if storage.is_above(90) => (Warning, "messages take over 90 % of their room on the disk"),
+        Err(_) => (Fault, "queues and retained messages have used up their disk space; new ones are rejected"),
+        Ok(()) if storage.is_above(90) => (Warning, "disk space for messages is over 90% full"),
         Ok(()) => return None,
     };
-    Some(Finding::new(severity, "disk", text, "empty the longest queues and sessions, or raise --disk-limit"))
+    Some(Finding::new(severity, "disk", text, "drain the largest queues and sessions, or increase `--disk-limit`"))
 }
 
 fn of_certificates(plane: &Plane, diagnostics: &Diagnostics) -> Vec<Finding> {
-    let now_s = (plane.clock.unix_ms() / 1_000).cast_signed();
-    let alarm = |(name, ends_s): (&String, &i64)| {
-        let (severity, when) = match (ends_s - now_s).div_euclid(24 * 3600) {
-            ..0 => (Fault, "has expired".to_owned()),
-            days @ ..CERTIFICATE_DAYS_WARNED => (Warning, format!("expires in {days} days")),
-            _ => return None,
-        };
-        Some(Finding::new(
-            severity,
-            "certificate",
-            format!("the certificate of {name} {when}"),
-            "replace the files; no restart is needed",
-        ))
-    };
-    diagnostics.certificates.lock().iter().filter_map(alarm).collect()
+    let mut alarms = Vec::new();
+    for (listener, expiries) in &*diagnostics.certificates.lock() {
+        let owner = format!("listener {listener}");
+        alarms.extend(expiries.iter().filter_map(|expiry| expiry.alarm(&owner, plane.clock.unix_ms())));
+    }
+    alarms
 }
 
 async fn of_rules(plane: &Plane) -> Option<Vec<Finding>> {
@@ -237,19 +237,22 @@ async fn of_rules(plane: &Plane) -> Option<Vec<Finding>> {
         .carry_out("listProblems", Map::new(), CommandContext { caller: None, room: 0 })
         .await
         .ok()?;
-    let alarm = |id| {
-        Finding::new(
-            Fault,
-            "rule_rests",
-            format!("the rule {id} rests: too many calls have reached a limit"),
-            "see `primer rule stats`",
-        )
+    let alarm = |name: &str, id: &Value, state: &str| {
+        let id = id.as_str()?;
+        let hint = format!("run `primer rule stats {id}` to see the errors");
+        Some(Finding { rule: Some(id.to_owned()), ..Finding::new(Fault, name, format!("rule {id:?} {state}"), hint) })
     };
-    let misspelled = |text: &serde_json::Value| {
-        Some(Finding::new(Warning, "rule_field", text.as_str()?, "correct the field name in the script"))
+    let suspended = |id| alarm("rule_suspended", id, "is suspended because it repeatedly exceeded its limits");
+    // The error can quote a payload, which not every reader of alarms may see.
+    let failing = |rule: &Value| {
+        alarm("rule_failing", &rule["rule"], &format!("is failing: its last {} calls failed", rule["failed"]))
     };
-    let resting = problems["resting"].as_array()?.iter().map(alarm);
-    Some(resting.chain(problems["misspelled_fields"].as_array()?.iter().filter_map(misspelled)).collect())
+    let misspelled =
+        |text: &Value| Some(Finding::new(Warning, "rule_field", text.as_str()?, "fix the field name in the script"));
+    let mut alarms = Vec::from_iter(problems["suspended"].as_array()?.iter().filter_map(suspended));
+    alarms.extend(problems["failing"].as_array()?.iter().filter_map(failing));
+    alarms.extend(problems["misspelled_fields"].as_array()?.iter().filter_map(misspelled));
+    Some(alarms)
 }
 
 async fn of_component(plane: &Plane, name: &str) -> Option<Vec<Finding>> {
@@ -268,10 +271,13 @@ fn of_rings(hub: &Hub) -> Option<Finding> {
     let outlets = hub.outlets.all();
     let exits: Vec<&str> =
         outlets.iter().filter(|one| !one.routes.is_empty()).map(|one| &*one.identity.client_id).collect();
-    let exits = if exits.is_empty() { "the bridges of other brokers".to_owned() } else { exits.join(", ") };
-    let text = format!("messages that leave by {exits} come back by {}, and are dropped", entries.join(", "));
-    let advice = "open the ring of bridges, or use MQTT 5.0 on all of its hops";
-    (!entries.is_empty()).then(|| Finding::new(Warning, "bridge_ring", text, advice))
+    let exits = if exits.is_empty() { "bridges on other brokers".to_owned() } else { exits.join(", ") };
+    let text = format!(
+        "bridge loop detected: messages sent through {exits} return through {} and are dropped",
+        entries.join(", ")
+    );
+    let hint = "remove the loop, or use MQTT 5.0 on every bridge in it";
+    (!entries.is_empty()).then(|| Finding::new(Warning, "bridge_loop", text, hint))
 }
 
 pub(super) fn of_queue(queue: &QueueRow) -> Option<Finding> {
@@ -282,35 +288,32 @@ pub(super) fn of_queue(queue: &QueueRow) -> Option<Finding> {
 
 fn of_blocked_key(queue: &QueueRow) -> Option<Finding> {
     let QueueRow { name, blocked_key, .. } = queue;
-    let text = format!("a failing message blocks the key {:?} in the queue {name}", blocked_key.as_ref()?);
-    let advice = "fix the consumer, or lower max_deliveries so that the message becomes a dead letter";
-    Some(Finding::new(Warning, "key_blocked", text, advice))
+    let text = format!("a failing message is blocking key {:?} in queue {name:?}", blocked_key.as_ref()?);
+    let hint = "fix the consumer, or lower `max_deliveries` so that the message is dead-lettered";
+    Some(Finding::new(Warning, "key_blocked", text, hint))
 }
 
 fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
     let QueueRow { name, messages, consumers, leased, .. } = queue;
     if name.starts_with(DEAD) {
-        let text = format!("dead letters in {name}: {messages}");
-        let advice = format!("see `primer queue browse '{name}'`");
-        return (*messages > 0).then(|| Finding::new(Warning, "dead_letters", text, advice));
+        let text = format!("queue {name:?} contains {}", count_of(*messages, "dead letter"));
+        let hint = format!("run `primer queue browse '{name}'` to inspect them");
+        return (*messages > 0).then(|| Finding::new(Warning, "dead_letters", text, hint));
     }
     if name.starts_with("bridge/") && !queue.is_paused {
         return None; // bridges have alarms of their own
     }
-    let (cause, advice) = match consumers {
-        _ if queue.is_paused => ("it is paused".to_owned(), "`primer queue resume` lets it deliver again"),
-        0 if name.starts_with(OF_RULES) => ("its rule does not run".to_owned(), "see `primer rule ls`"),
-        0 => ("it has no consumer".to_owned(), "start a consumer"),
+    let (cause, hint) = match consumers {
+        _ if queue.is_paused => ("delivery is paused".to_owned(), format!("run `primer queue resume '{name}'`")),
+        0 if name.starts_with(OF_RULES) => ("its rule is not running".to_owned(), "run `primer rule ls`".to_owned()),
+        0 => ("no consumers are connected".to_owned(), "start a consumer".to_owned()),
         _ if let Some(group) = &queue.unattended => (
-            format!("its group {group} has no consumer"),
-            "start one, or remove the group with `primer queue group rm`",
+            format!("group {group:?} has no consumers"),
+            format!("start a consumer, or delete the group with `primer queue group rm '{name}' GROUP`"),
         ),
         _ => (
-            format!(
-                "its consumers hold {leased} messages, and finish {} a second",
-                (queue.out_rate * 10.0).round() / 10.0
-            ),
-            "add consumers, or find the slow group with `primer queue group ls`",
+            format!("{leased} unacknowledged, {} acknowledged per second", (queue.out_rate * 10.0).round() / 10.0),
+            format!("add consumers, or find the slow group with `primer queue group ls '{name}'`"),
         ),
     };
     let (severity, kind, state) = match queue.full_in_ms {
@@ -319,60 +322,71 @@ fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
             (Fault, "queue_full", format!("is full ({trim})"))
         }
         Some(0) => (Fault, "queue_full", "is full".to_owned()),
-        Some(left_ms @ ..FULL_SOON_MS) if messages > leased => (
-            Warning,
-            "queue_fills",
-            format!(
-                "is full in {}",
-                if left_ms > 120_000 { format!("{} min", (left_ms + 30_000) / 60_000) } else { span(left_ms) }
-            ),
-        ),
-        _ if queue.fill >= NEARLY_FULL => (Warning, "queue_fills", format!("is {:.0} % full", queue.fill * 100.0)),
+        Some(left_ms @ ..FULL_SOON_MS) if messages > leased => {
+            let left = if left_ms > 120_000 { format!("{} min", (left_ms + 30_000) / 60_000) } else { span(left_ms) };
+            (Warning, "queue_filling", format!("will be full in {left}"))
+        }
+        _ if queue.fill >= NEARLY_FULL => (Warning, "queue_filling", format!("is {:.0}% full", queue.fill * 100.0)),
         _ if queue.unattended.is_some() => (Warning, "queue_unattended", format!("has a backlog of {messages}")),
         _ if *leased > 0 && queue.out_rate == 0.0 && queue.oldest_ms >= Some(STALLED_MS) => {
-            (Warning, "queue_stalls", "stalls".to_owned())
+            (Warning, "queue_stalled", "is stalled".to_owned())
         }
-        _ if queue.is_behind => (Warning, "queue_lags", format!("is {} behind", span(queue.oldest_ms?))),
+        _ if queue.is_behind => (Warning, "queue_lagging", format!("is {} behind", span(queue.oldest_ms?))),
         _ => return None,
     };
-    Some(Finding::new(severity, kind, format!("the queue {name} {state}: {cause}"), advice))
+    Some(Finding::new(severity, kind, format!("queue {name:?} {state}: {cause}"), hint))
 }
 
-/// Returns an alarm for each reason of recent drops and refusals. Drops that a client or a rule asks for are left out.
+/// Returns an alarm for each cause of recent drops and rejections, except for drops that a client or rule requested.
 fn of_losses(recent: &[Entry]) -> Vec<Finding> {
-    let mut reasons: BTreeMap<_, (u64, BTreeSet<&str>, &str)> = BTreeMap::new();
-    for one in recent.iter().map(|one| &one.incident).filter(|one| one.severity() >= Warning) {
-        let (count, clients, detail) =
-            reasons.entry((one.kind, &*one.reason)).or_insert((0, BTreeSet::new(), &one.detail));
-        if one.reason == CANNOT_SUBSCRIBE && *detail != one.detail {
-            *detail = "subscriptions that cannot be served";
-        }
-        *count += one.count;
-        clients.insert(&one.client);
+    let mut by_reason: BTreeMap<(Kind, &str), BTreeMap<&str, Vec<&Incident>>> = BTreeMap::new();
+    for incident in recent.iter().map(|entry| &entry.incident).filter(|incident| incident.severity() >= Warning) {
+        let by_cause = by_reason.entry((incident.kind, &incident.reason)).or_default();
+        let is_listed = by_cause.len() < CAUSES_MAX || by_cause.contains_key(&*incident.detail);
+        by_cause.entry(if is_listed { &incident.detail } else { "various other causes" }).or_default().push(incident);
     }
-    reasons.retain(|(_, reason), (count, ..)| *reason != CONNECT_REFUSED || *count >= REFUSED_LOGINS_MIN);
-    let alarm = |((kind, reason), (count, clients, detail)): ((Kind, &str), (u64, BTreeSet<&str>, &str))| {
-        let (severity, what) = if kind == Kind::Drop { (Fault, "dropped for") } else { (Warning, "refused from") };
-        let text = format!(
-            "{count} {what} {} in the last minute: {detail}",
-            list(clients.iter().map(|one| (*one).to_owned()))
-        );
-        Finding {
-            client: clients.first().map(|one| (*one).to_owned()),
-            ..Finding::new(severity, reason, text, remedy(reason))
-        }
+    by_reason.retain(|(_, reason), by_cause| {
+        let count: u64 = by_cause.values().flatten().map(|incident| incident.count).sum();
+        *reason != CONNECT_REFUSED || count >= REFUSED_LOGINS_MIN
+    });
+    by_reason.values().flatten().filter_map(|(cause, incidents)| of_cause(cause, incidents)).collect()
+}
+
+fn of_cause(cause: &str, incidents: &[&Incident]) -> Option<Finding> {
+    let Incident { kind, reason, topic, .. } = incidents.first()?;
+    let (severity, noun, verb) = match &**reason {
+        _ if *kind == Kind::Drop => (Fault, "message", "dropped for"),
+        CONNECT_REFUSED => (Warning, "connection", "rejected from"),
+        MAY_NOT_SUBSCRIBE | CANNOT_SUBSCRIBE => (Warning, "subscription", "rejected from"),
+        _ => (Warning, "message", "rejected from"),
     };
-    reasons.into_iter().map(alarm).collect()
+    let count = count_of(incidents.iter().map(|incident| incident.count).sum(), noun);
+    let clients: BTreeSet<&str> = incidents.iter().map(|incident| &*incident.client).collect();
+    let names = list(clients.iter().map(|client| (*client).to_owned()));
+    let mut text = format!("{count} {verb} {names} in the last minute: {cause}");
+    if !cause.contains(topic) && incidents.iter().all(|incident| incident.topic == *topic) {
+        text = format!("{text} (topic {topic:?})");
+    }
+    Some(Finding {
+        client: clients.first().map(|client| (*client).to_owned()),
+        cause: Some(cause.to_owned()),
+        ..Finding::new(severity, reason, text, remedy(reason))
+    })
+}
+
+/// Returns a number with a noun that takes an "s" in the plural.
+pub(super) fn count_of(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn remedy(reason: &str) -> &'static str {
     match reason {
-        "slow_consumer" => "the client or its network is too slow: subscribe to less, or use QoS 1",
-        "queue_overflow" => "let the client fetch its messages, delete its session, or raise that limit",
-        "queue_full" => "add consumers, or raise the limit of the queue",
-        MAY_NOT_WRITE | MAY_NOT_SUBSCRIBE => "`primer why CLIENT` names the topic and the rule",
-        CONNECT_REFUSED => "`primer why CLIENT` names the user and the address",
-        _ => "see `primer why CLIENT`",
+        "slow_consumer" => "the client or its network is too slow; subscribe to fewer topics, or use QoS 1",
+        "queue_overflow" => "reconnect the client, delete its session, or increase the session limits",
+        "queue_full" => "add consumers, or increase the queue's limits",
+        MAY_NOT_WRITE | MAY_NOT_SUBSCRIBE => "run `primer why CLIENT` to see the topic and the ACL rule",
+        CONNECT_REFUSED => "run `primer why CLIENT` to see the user and the address",
+        _ => "run `primer why CLIENT` for details",
     }
 }
 
@@ -381,9 +395,9 @@ fn of_reconnects(recent: &[Entry]) -> Option<Finding> {
     let ended: Vec<_> = recent.iter().map(|one| &one.incident).filter(|one| one.kind == Kind::Ending).collect();
     let count = ended.iter().map(|one| one.count).sum::<u64>();
     let last = ended.first().filter(|_| count >= ENDINGS_MIN)?;
-    let text = format!("{} has disconnected {count} times in the last minute: {}", last.client, last.detail);
-    let advice = "let it stay connected, or check its power, its network and its keep alive";
-    Some(Finding { client: Some(last.client.clone()), ..Finding::new(Warning, "reconnects", text, advice) })
+    let text = format!("client {:?} disconnected {count} times in the last minute: {}", last.client, last.detail);
+    let hint = "check the device's power supply, network connection and keep-alive setting";
+    Some(Finding { client: Some(last.client.clone()), ..Finding::new(Warning, "reconnects", text, hint) })
 }
 
 /// Returns an alarm if the recent incidents of one client identifier point to two devices.
@@ -394,9 +408,9 @@ pub(super) fn two_devices<'e>(recent: impl Iterator<Item = &'e Entry>) -> Option
     let from =
         list(ended.iter().filter_map(|one| Some(one.from?.ip().to_string())).collect::<BTreeSet<_>>().into_iter());
     let text =
-        format!("two devices seem to call themselves {client}: {count} take-overs in the last minute, from {from}");
+        format!("two devices appear to share client ID {client:?}: {count} takeovers in the last minute, from {from}");
     (count >= TAKE_OVERS_MIN).then(|| Finding {
         client: Some(client.clone()),
-        ..Finding::new(Fault, "two_devices", text, "give each device a client identifier of its own")
+        ..Finding::new(Fault, "duplicate_client_id", text, "assign a unique client ID to each device")
     })
 }

@@ -28,17 +28,18 @@ primer::internal::commands! {
 }
 
 primer::internal::requests! {
-    /// Returns the figures and the first rows of the cluster, or of one `node`. `filter` is a part of a name.
+    /// Returns statistics and the top rows for the cluster, or for one `node`. `filter` is a substring of a name.
     GetOverview { sort: Option<Sort>, filter: Option<String>, limit: Option<usize>, node: Option<String> }
-    /// Follows a message of `topic` to a client.
-    AskWhy { client: String, topic: Option<String> }
+    /// Diagnoses why a client cannot connect, publish or receive. `client` is a client ID or a user name.
+    /// With `publish`, checks that the client can publish `topic` instead of receiving it.
+    AskWhy { client: String, topic: Option<String>, publish: Option<bool> }
     /// Lists the last incidents of all nodes, or of one `node`.
     ListIncidents { kind: Option<Kind>, client: Option<String>, node: Option<String>, limit: Option<usize> }
     /// Lists the audit trail, without its `skip` newest entries.
     ListAudit {
         kind: Option<AuditKind>, user: Option<String>, node: Option<String>, skip: Option<usize>, limit: Option<usize>
     }
-    /// Begins a trace of a client. With the number `trace` from the first answer, returns the next lines.
+    /// Starts tracing a client. Pass the `trace` ID from the first response to get further lines.
     Trace { client: String, topic: Option<String>, trace: Option<u64> }
     /// Closes the connection of a client.
     Disconnect { client: String }
@@ -81,9 +82,9 @@ async fn get_overview(inspector: Arc<Inspector>, request: GetOverview) -> Result
     inspector.overview(&selection).await
 }
 
-async fn why(inspector: Arc<Inspector>, AskWhy { client, topic }: AskWhy) -> Result<Why, CommandError> {
+async fn why(inspector: Arc<Inspector>, AskWhy { client, topic, publish }: AskWhy) -> Result<Why, CommandError> {
     check_topic(topic.as_deref())?;
-    inspector.why(queries::AskWhy { client, topic }).await
+    inspector.why(queries::AskWhy { client, topic, publishes: publish == Some(true) }).await
 }
 
 async fn list_incidents(inspector: Arc<Inspector>, request: ListIncidents) -> Result<Incidents, CommandError> {
@@ -113,12 +114,13 @@ async fn disconnect(
     Ok(Disconnected { name: client })
 }
 
-fn rows(limit: Option<usize>) -> Result<usize, String> {
-    within("limit", limit, ROWS.0, 1..=ROWS.1)
+fn rows(limit: Option<usize>) -> Result<usize, CommandError> {
+    within("limit", limit, ROWS.0, 1..=ROWS.1).map_err(CommandError::invalid)
 }
 
-fn check_topic(topic: Option<&str>) -> Result<(), String> {
+fn check_topic(topic: Option<&str>) -> Result<(), CommandError> {
     let Some(topic) = topic else { return Ok(()) };
     primer_core::topic::check_topic(topic)
-        .map_err(|error| format!("{:?} {error}: give the topic of one message", cut(topic)))
+        .map_err(|error| CommandError::invalid(format!("invalid topic {:?}: {error}", cut(topic))))
+        .map_err(|error| error.with_hint("specify the topic of a single message, not a filter"))
 }

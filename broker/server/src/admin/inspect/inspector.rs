@@ -84,12 +84,12 @@ impl Inspector {
         Ok(LiveTopics { unix_ms, missing, ..merge::topics(parts, limit) })
     }
 
-    /// Returns the steps of the node that has the session, or else of the one that has last heard of the client.
+    /// Returns the diagnosis of the node with the best match. Among equals, the one with the latest incident wins.
     pub(super) async fn why(&self, question: AskWhy) -> Result<Why, CommandError> {
-        let Replies { mut by_node, missing } = self.ask(question.clone(), None).await?;
-        by_node.sort_by_key(|(_, WhyReply { has_session, why })| {
-            let last = why.incidents.iter().find(|one| one.client == cut(&question.client));
-            Reverse((*has_session, last.map(|last| last.unix_ms)))
+        let Replies { mut by_node, missing } = self.ask(question, None).await?;
+        by_node.sort_by_key(|(_, WhyReply { found, why })| {
+            let last = why.incidents.iter().find(|incident| incident.client == why.client);
+            Reverse((*found, last.map(|last| last.unix_ms)))
         });
         let mut parts = by_node.into_iter().map(|(_, reply)| reply.why);
         let mut all = parts.next().ok_or_else(CommandError::stopping)?;
@@ -133,8 +133,10 @@ impl Inspector {
 
     pub(crate) async fn trace(&self, question: Trace) -> Result<Traced, CommandError> {
         let mut parts = self.ask(question, None).await?.by_node.into_iter().map(|(_, part)| part);
-        let mut all =
-            parts.next().ok_or_else(|| format!("{TRACES_MAX} traces are running: end one, and wait 10 seconds"))?;
+        let mut all = parts.next().ok_or_else(|| {
+            CommandError::invalid(format!("trace limit reached ({TRACES_MAX})"))
+                .with_hint("stop another trace, then wait 10 seconds")
+        })?;
         for part in parts {
             all.lines.extend(part.lines);
             all.left_out = all.left_out.saturating_add(part.left_out);
@@ -150,8 +152,8 @@ impl Inspector {
         }
         let client = cut(client);
         Err(match replies.missing.first() {
-            Some(node) => CommandError::unavailable(format!("{client:?} may be at {node}, which does not answer")),
-            None => CommandError::not_found(format!("the client {client:?} is not connected")),
+            Some(node) => CommandError::unavailable(format!("client {client:?} may be on unreachable node {node:?}")),
+            None => CommandError::not_found(format!("client {client:?} is not connected")),
         })
     }
 

@@ -25,7 +25,7 @@ pub(super) fn overviews(mut parts: Vec<Overview>) -> Option<Overview> {
     // The leader of such a queue is a program, or has not answered. Only a leader can tell that consumers stall.
     for queue in all.queues.iter().filter(|queue| !queue.is_from_leader) {
         all.waiting = all.waiting.saturating_add(queue.messages);
-        all.alarms.extend(alarms::of_queue(queue).filter(|alarm| alarm.name != "queue_stalls"));
+        all.alarms.extend(alarms::of_queue(queue).filter(|alarm| alarm.name != "queue_stalled"));
     }
     all.alarms = combine(all.alarms, alarm_key, add_alarm);
     all.alarms.sort_by_key(|alarm| Reverse(alarm.severity));
@@ -133,9 +133,9 @@ fn add_queue(all: &mut QueueRow, mut part: QueueRow) {
 }
 
 /// Losses of different clients stay apart, because each sentence names only its own.
-fn alarm_key(alarm: &Finding) -> (String, Option<String>) {
+fn alarm_key(alarm: &Finding) -> (String, Option<String>, Option<String>) {
     let (name, about) = alarm.subject();
-    (name.to_owned(), about.or(alarm.client.as_deref()).map(str::to_owned))
+    (name.to_owned(), about.or(alarm.client.as_deref()).map(str::to_owned), alarm.cause.clone())
 }
 
 /// Keeps the worse alarm, or else the one that says more: only one node may know the cause.

@@ -89,7 +89,7 @@ impl Call for ListTopics {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct WhyReply {
-    pub(super) has_session: bool,
+    pub(super) found: why::Match,
     pub(super) why: Why,
 }
 
@@ -98,6 +98,7 @@ pub(super) struct WhyReply {
 pub(super) struct AskWhy {
     pub(crate) client: String,
     pub(crate) topic: Option<String>,
+    pub(crate) publishes: bool,
 }
 
 impl Call for AskWhy {
@@ -107,9 +108,9 @@ impl Call for AskWhy {
 
     async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         let hub = Arc::clone(hub);
-        let has_session = hub.registry.get(&self.client).is_some_and(|session| session.lock().is_served_here());
-        let why = spawn_blocking(move || why::why(&hub, &self.client, self.topic.as_deref())).await.ok()?;
-        Some(WhyReply { has_session, why })
+        let (found, why) =
+            spawn_blocking(move || why::why(&hub, &self.client, self.topic.as_deref(), self.publishes)).await.ok()?;
+        Some(WhyReply { found, why })
     }
 }
 

@@ -1,6 +1,6 @@
-//! Way of a message to a client, step by step, up to the first step at which the message would stop.
+//! Checks whether a client can connect, publish and receive, and stops at the first check that fails.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use primer::drops::Reason;
 use primer_core::{
@@ -10,8 +10,9 @@ use primer_core::{
     topic,
 };
 use primer_mqtt::codec::packet::QoS;
+use serde::{Deserialize, Serialize};
 
-use super::alarms::{self, RECENT_MS};
+use super::alarms::{self, RECENT_MS, count_of};
 use crate::{
     access::{Action, Grant, Identity, Reading},
     access_control::AccessControl,
@@ -23,6 +24,7 @@ use crate::{
             Why, cut,
         },
         packets::list,
+        topics,
     },
     limits::LOOKS_MAX,
     publication::targets::undelayed,
@@ -40,6 +42,11 @@ const SHOWN_MAX: usize = 5;
 /// Age of the oldest message from which a full window counts as stuck, in milliseconds.
 const STUCK_MS: u64 = 5_000;
 
+/// Time for which a denial that the ACL would repeat counts as a fault. A sensor may publish only once an hour.
+const DENIAL_CURRENT_MS: u64 = 2 * 3_600_000;
+
+const ACL_HINT: &str = "grant access with `primer acl create`, or edit the ACL file and run `primer reload`";
+
 /// Question, with the steps so far. A step returns `None` after a fault.
 struct Inquiry<'i> {
     hub: &'i Hub,
@@ -50,32 +57,83 @@ struct Inquiry<'i> {
     steps: Vec<Finding>,
 }
 
-/// Follows a message to a client. Can call rules and read all names, so the caller uses a thread for blocking work.
-pub(super) fn why(hub: &Hub, client: &str, topic: Option<&str>) -> Why {
-    let is_related = |one: &Entry| one.incident.client == cut(client) || Some(&*one.incident.topic) == topic.map(cut);
-    let mut inquiry = Inquiry {
-        hub,
-        now_ms: hub.plane.clock.now_ms(),
-        client: cut(client),
-        incidents: hub.diagnostics.incidents.last(usize::MAX, is_related),
-        steps: Vec::new(),
-    };
-    let arrives = inquiry.follow(hub.registry.get(client), topic).is_some();
+/// How a node knows the name that was asked about. The node with the greatest match gives the answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Match {
+    Unknown,
+    /// A client of this user has been here.
+    UserSeen,
+    UserOffline,
+    UserConnected,
+    /// A client of this user was rejected recently, which makes it the one to look at.
+    UserRejected,
+    /// A client with this ID has been here, or has its session on another node.
+    ClientSeen,
+    ClientServed,
+}
+
+/// Diagnoses a client, given by its ID or its user name. `publishes` says whether it should publish `topic` or receive
+/// it. Blocks, because it can call rules and read all sessions.
+pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -> (Match, Why) {
+    let now_ms = hub.plane.clock.now_ms();
+    let candidates = find_clients(hub, name, now_ms);
+    let (found, client) = candidates.last().map_or((Match::Unknown, name), |(found, client)| (*found, client));
+    let is_related =
+        |entry: &Entry| entry.incident.client == cut(client) || Some(&*entry.incident.topic) == topic.map(cut);
+    let incidents = hub.diagnostics.incidents.last(usize::MAX, is_related);
+    let mut inquiry = Inquiry { hub, now_ms, client: cut(client), incidents, steps: Vec::new() };
+    if client != name {
+        let clients: BTreeSet<&str> = candidates.iter().map(|(_, client)| cut(client)).collect();
+        let text = format!("clients of user {:?}: {}", cut(name), list(clients.into_iter().map(str::to_owned)));
+        inquiry.steps.push(Finding::new(Fine, "user", text, ""));
+    }
+    let is_ok = inquiry.follow(hub.registry.get(client), topic, publishes).is_some();
     let drops = hub.stats.session_drops.all().into_iter().filter(|(of, ..)| **of == *client);
-    Why {
-        arrives,
+    let shown = hub.diagnostics.incidents.last(SHOWN_MAX, is_related);
+    let why = Why {
+        is_ok,
+        client: cut(client).to_owned(),
         node: hub.diagnostics.node_name(),
         missing: Vec::new(),
         steps: inquiry.steps,
         drops: drops.map(|(_, reason, count)| (reason.name().to_owned(), count)).collect(),
-        incidents: hub
-            .diagnostics
-            .incidents
-            .last(SHOWN_MAX, is_related)
-            .iter()
-            .map(|one| explained(hub, one))
-            .collect(),
+        incidents: shown.iter().map(|entry| explained(hub, entry)).collect(),
+    };
+    (found, why)
+}
+
+/// Returns the client with this ID, or else the clients of the user with this name. The best match is last.
+fn find_clients(hub: &Hub, name: &str, now_ms: u64) -> BTreeSet<(Match, String)> {
+    let incidents = &hub.diagnostics.incidents;
+    let by_id = match hub.registry.get(name) {
+        Some(session) if session.lock().is_served_here() => Some(Match::ClientServed),
+        None if incidents.last(1, |entry| entry.incident.client == cut(name)).is_empty() => None,
+        _ => Some(Match::ClientSeen),
+    };
+    // Devices often use their user name as their client ID, so the ID comes first.
+    if let Some(found) = by_id {
+        return BTreeSet::from([(found, name.to_owned())]);
     }
+    let mut clients = BTreeSet::new();
+    for entry in incidents.last(usize::MAX, |entry| entry.incident.user.as_deref() == Some(cut(name))) {
+        let is_rejected = entry.incident.kind == Kind::Refusal && entry.is_within(RECENT_MS, now_ms);
+        clients.insert((if is_rejected { Match::UserRejected } else { Match::UserSeen }, entry.incident.client));
+    }
+    for session in hub.registry.all() {
+        let state = session.lock();
+        let identity = state.attachment.identity().or(state.rights.reader());
+        if state.is_served_here() && identity.is_some_and(|identity| identity.username.as_deref() == Some(name)) {
+            let found = if state.is_connected() { Match::UserConnected } else { Match::UserOffline };
+            clients.insert((found, session.client_id.to_string()));
+        }
+    }
+    clients
+}
+
+/// Returns true if the incident is a rejected PUBLISH.
+fn is_rejected_publish(incident: &Incident) -> bool {
+    incident.kind == Kind::Refusal
+        && ![MAY_NOT_SUBSCRIBE, CANNOT_SUBSCRIBE, CONNECT_REFUSED].contains(&&*incident.reason)
 }
 
 /// Returns an incident with the rule behind its denial, as the rules are now.
@@ -83,16 +141,26 @@ fn explained(hub: &Hub, entry: &Entry) -> Incident {
     let mut incident = Incident { node: hub.diagnostics.node_name(), ..entry.incident.clone() };
     if let Some((identity, action)) = entry.denied.as_deref() {
         let rule = denial(&hub.settings, &hub.access, identity, &incident.topic, *action).unwrap_or_else(|| {
-            let is_conditional = identity.grant.as_ref().is_some_and(|grant| grant.has_conditions());
             match action {
-                Action::Write if is_conditional => "allowed at QoS 0 without retain; the client's rules depend on both",
-                _ => "allowed by now",
+                Action::Write if has_conditions(identity) => {
+                    "the client's ACL rules do not allow this QoS or retain flag"
+                }
+                _ => "the ACL now allows this",
             }
             .to_owned()
         });
         incident.detail = format!("{}: {rule}", incident.detail);
     }
     incident
+}
+
+/// Returns true if the client's permissions depend on the QoS or the retain flag.
+fn has_conditions(identity: &Identity) -> bool {
+    identity.grant.as_ref().is_some_and(|grant| grant.has_conditions())
+}
+
+fn quoted(names: impl IntoIterator<Item = String>) -> String {
+    list(names.into_iter().map(|name| format!("{:?}", cut(&name))))
 }
 
 /// Returns the rule that denies a publish to a topic, or a subscription to a filter; `None` if the action is allowed.
@@ -103,7 +171,7 @@ pub(crate) fn denial(
     topic: &str,
     action: Action,
 ) -> Option<String> {
-    const INTERNAL: &str = "only operators reach the queues of bridges and rules";
+    const INTERNAL: &str = "only operators can access the internal queues of bridges and rules";
     let decider = &*access.decider;
     let address = settings.address_of(topic);
     let (is_allowed, topic) = match action {
@@ -115,7 +183,7 @@ pub(crate) fn denial(
         }
     };
     (!is_allowed).then(|| match address.filter(|_| action == Action::Read) {
-        Some(FilterAddress::Invalid(advice)) => advice.to_owned(),
+        Some(FilterAddress::Invalid(hint)) => hint.to_owned(),
         Some(FilterAddress::Queue { name, .. } | FilterAddress::Browse { name, .. }) if is_for_operators(name) => {
             INTERNAL.to_owned()
         }
@@ -142,31 +210,115 @@ pub(super) fn is_near(filter: &str, topic: &str) -> bool {
 }
 
 impl Inquiry<'_> {
-    fn follow(&mut self, session: Option<Arc<SharedSession>>, topic: Option<&str>) -> Option<()> {
+    fn follow(&mut self, session: Option<Arc<SharedSession>>, topic: Option<&str>, publishes: bool) -> Option<()> {
         if let Some(alarm) = alarms::two_devices(self.own().filter(|one| self.is_recent(one))) {
             self.steps.push(alarm);
             return None;
         }
+        // These come first, because a rejection often makes the client disconnect.
         self.refused_subscription(session.as_deref())?;
+        self.rejected_publish(topic)?;
         let Some(session) = session else { return self.no_session() };
         let identity = self.connection(&session)?;
+        let published = session.lock().traffic.received;
         match topic {
+            Some(topic) if publishes => return self.publishing(&identity, topic),
             Some(topic) => {
                 if !self.queues(&session, &identity, topic)? {
                     self.subscription(&session, &identity, topic)?;
                 }
                 self.publishers(topic)?;
             }
-            None => match session.lock().subscriptions.filters().first(SHOWN_MAX) {
-                none if none.is_empty() => self.add(Warning, "subscription", "has no subscription", "")?,
-                some => self.add(Fine, "subscription", format!("is subscribed to {}", list(some.into_iter())), "")?,
-            },
+            None => {
+                if published > 0 {
+                    self.add(Fine, "publish", format!("published {}", count_of(published, "message")), "")?;
+                }
+                let filters = session.lock().subscriptions.filters().first(SHOWN_MAX);
+                if filters.is_empty() {
+                    return self.add(
+                        if published > 0 { Fine } else { Warning },
+                        "subscription",
+                        "no subscriptions",
+                        "",
+                    );
+                }
+                self.add(Fine, "subscription", format!("subscribed to {}", list(filters.into_iter())), "")?;
+            }
         }
         self.backlog(&session)
     }
 
-    fn add(&mut self, severity: Severity, name: &str, text: impl Into<String>, advice: &str) -> Option<()> {
-        self.steps.push(Finding::new(severity, name, text, advice));
+    /// Reports the client's latest rejected publish.
+    fn rejected_publish(&mut self, topic: Option<&str>) -> Option<()> {
+        let is_wanted = |entry: &&Entry| {
+            is_rejected_publish(&entry.incident) && topic.is_none_or(|topic| entry.incident.topic == cut(topic))
+        };
+        let Some(entry) = self.own().find(is_wanted) else { return Some(()) };
+        let Incident { topic, detail, .. } = explained(self.hub, entry);
+        let text = format!("publish to {topic:?} was rejected {} ago: {detail}", self.age(entry));
+        let (is_current, hint) = match self.is_still_denied(entry) {
+            Some(true) => (entry.is_within(DENIAL_CURRENT_MS, self.now_ms), ACL_HINT),
+            Some(false) if !entry.denied.as_deref().is_some_and(|(identity, _)| has_conditions(identity)) => {
+                (false, "")
+            }
+            _ => (self.is_recent(entry), ""),
+        };
+        self.add(if is_current { Fault } else { Warning }, "publish", text, hint)
+    }
+
+    /// Returns whether the ACL would deny the action again; `None` if the incident is not an ACL denial.
+    fn is_still_denied(&self, entry: &Entry) -> Option<bool> {
+        let (identity, action) = entry.denied.as_deref()?;
+        Some(denial(&self.hub.settings, &self.hub.access, identity, &entry.incident.topic, *action).is_some())
+    }
+
+    /// Follows a message from the client to its destinations.
+    fn publishing(&mut self, identity: &Identity, topic: &str) -> Option<()> {
+        match denial(&self.hub.settings, &self.hub.access, identity, topic, Action::Write) {
+            Some(rule) => self.add(Fault, "right", format!("not authorized to publish: {rule}"), ACL_HINT),
+            None => self.add(Fine, "right", "authorized to publish", ""),
+        }?;
+        self.ingress_rules(topic)?;
+        if self.has_destination(topic) {
+            return self.add(Fine, "destination", "a subscription, queue, log, rule or bridge matches the topic", "");
+        }
+        let mut filters = BTreeSet::new();
+        for session in self.hub.registry.all() {
+            let all = session.lock().subscriptions.filters().first(SHOWN_MAX * 20);
+            filters.extend(all.into_iter().filter(|whole| is_near(split(whole).0, topic)));
+        }
+        let bound = self.hub.plane.node.infos().into_iter().flat_map(|queue| queue.definition.bind.clone());
+        filters.extend(bound.filter(|filter| is_near(filter, topic)));
+        let hint = if filters.is_empty() { String::new() } else { format!("similar filters: {}", quoted(filters)) };
+        // A retained message still reaches later subscribers.
+        let severity = if self.hub.plane.retained.get(topic).is_some() { Warning } else { Fault };
+        self.add(
+            severity,
+            "destination",
+            format!("no subscription, queue, log, rule or bridge matches {topic:?}"),
+            &hint,
+        )
+    }
+
+    fn has_destination(&self, topic: &str) -> bool {
+        let (node, topic) = (&self.hub.plane.node, undelayed(topic));
+        let mut is_subscribed = false;
+        self.hub.plane.routes.read().matching(topic, |_| is_subscribed = true);
+        is_subscribed
+            || node.cluster().is_some_and(|cluster| cluster.has_subscribers(topic))
+            || !matches!(Address::of(topic), Address::Topic | Address::Log(_))
+            || node.backend().queues_of(topic).is_ok_and(|queues| !queues.is_empty())
+            || node.backend().appenders_of(topic).is_ok_and(|logs| !logs.is_empty())
+            || node.backend().ingress_of(topic).is_some_and(|ingress| !ingress.rules(topic).is_empty())
+            || self.hub.outlets.all().iter().any(|outlet| outlet.route_of(topic).is_some())
+    }
+
+    fn age(&self, entry: &Entry) -> String {
+        span(entry.age_ms(&self.hub.plane.clock))
+    }
+
+    fn add(&mut self, severity: Severity, name: &str, text: impl Into<String>, hint: &str) -> Option<()> {
+        self.steps.push(Finding::new(severity, name, text, hint));
         (severity != Fault).then_some(())
     }
 
@@ -182,12 +334,8 @@ impl Inquiry<'_> {
     fn last_contact(&self) -> Option<String> {
         let last =
             self.own().find(|one| one.incident.kind == Kind::Ending || one.incident.reason == CONNECT_REFUSED)?;
-        let what = if last.incident.kind == Kind::Ending { "ended" } else { "was refused" };
-        Some(format!(
-            "; its last connection {what} {} ago: {}",
-            span(last.age_ms(&self.hub.plane.clock)),
-            last.incident.detail
-        ))
+        let what = if last.incident.kind == Kind::Ending { "closed" } else { "attempt was rejected" };
+        Some(format!("; last connection {what} {} ago: {}", self.age(last), last.incident.detail))
     }
 
     /// Names a refused SUBSCRIBE, unless the client has a subscription. Many clients leave after such a refusal.
@@ -195,28 +343,32 @@ impl Inquiry<'_> {
         let has_none = session.is_none_or(|session| session.lock().subscriptions.filters().len() == 0);
         let refusal = self.own().map(|one| &one.incident).find(|one| has_none && one.reason == CANNOT_SUBSCRIBE);
         let Some(Incident { topic, detail, .. }) = refusal else { return Some(()) };
-        self.add(Fault, "subscription", format!("its SUBSCRIBE to {topic} was refused: {detail}"), "")
+        self.add(Fault, "subscription", format!("subscription to {topic:?} was rejected: {detail}"), "")
     }
 
     fn no_session(&mut self) -> Option<()> {
         if let Some(last) = self.last_contact() {
-            let advice = match self.own().next().map(|one| &one.incident).filter(|one| one.reason == CONNECT_REFUSED) {
+            let hint = match self.own().next().map(|one| &one.incident).filter(|one| one.reason == CONNECT_REFUSED) {
                 Some(Incident { user, from: Some(from), .. }) => {
-                    &format!("the attempt came from {}, as {}", from.ip(), user.as_deref().unwrap_or("no user"))
+                    let user =
+                        user.as_ref().map_or("without a user name".to_owned(), |user| format!("as user {user:?}"));
+                    &format!("the attempt came from {} {user}", from.ip())
                 }
                 Some(_) => "",
-                None => "connect the client; only a persistent session keeps messages while its client is away",
+                None => {
+                    "connect the client; messages are queued for an offline client only if its session is persistent"
+                }
             };
-            return self.add(Fault, "connection", format!("is not connected{last}"), advice);
+            return self.add(Fault, "connection", format!("not connected{last}"), hint);
         }
         let all = self.hub.registry.all();
         let near =
             all.iter().map(|one| cut(&one.client_id)).filter(|id| id.contains(self.client) || is_near(id, self.client));
-        let advice = match list(near.map(str::to_owned)) {
-            near if !near.is_empty() => format!("similar identifiers: {near}"),
-            _ => "`primer top` lists the clients".to_owned(),
+        let hint = match list(near.map(str::to_owned)) {
+            near if !near.is_empty() => format!("similar client IDs: {near}"),
+            _ => "run `primer client ls` to list the clients".to_owned(),
         };
-        self.add(Fault, "session", "is unknown: no session, and no recent connection", &advice)
+        self.add(Fault, "session", "no session or recent connection found for this client ID or user name", &hint)
     }
 
     fn connection(&mut self, session: &SharedSession) -> Option<Arc<Identity>> {
@@ -232,29 +384,29 @@ impl Inquiry<'_> {
         match (&identity, elsewhere.zip(self.hub.plane.node.cluster())) {
             (Some(identity), _) => {
                 let user =
-                    identity.username.as_ref().map_or_else(String::new, |name| format!(" as user {}", cut(name)));
+                    identity.username.as_ref().map_or_else(String::new, |name| format!(" as user {:?}", cut(name)));
                 let user = user + &identity.grant.as_deref().map_or_else(String::new, |grant| self.admission(grant));
                 let heard = span(self.now_ms.saturating_sub(session.heard_at_ms()));
                 self.add(
                     Fine,
                     "connection",
-                    format!("is connected from {}{user}, heard {heard} ago", identity.peer),
+                    format!("connected from {}{user}, last active {heard} ago", identity.peer),
                     "",
                 )
             }
             (None, Some((leader, cluster))) => self.add(
                 Fault,
                 "node",
-                format!("has its session at {}", cluster.name_of(leader)),
-                "that node has not answered: see `primer cluster status`",
+                format!("session is on node {:?}, which is not responding", cluster.name_of(leader)),
+                "run `primer cluster status` for details",
             ),
             (None, None) => {
-                let advice = format!("connect the client; messages that wait in its session: {waiting}");
+                let hint = format!("connect the client; its session holds {}", count_of(waiting as u64, "message"));
                 self.add(
                     Fault,
                     "connection",
-                    format!("is not connected{}", self.last_contact().unwrap_or_default()),
-                    &advice,
+                    format!("not connected{}", self.last_contact().unwrap_or_default()),
+                    &hint,
                 )
             }
         }?;
@@ -266,7 +418,7 @@ impl Inquiry<'_> {
         let left_ms = |end_s: u64| end_s.saturating_mul(1000).saturating_sub(self.hub.plane.clock.unix_ms());
         let end =
             grant.expires_unix_s.map_or_else(String::new, |end_s| format!(" for another {}", span(left_ms(end_s))));
-        format!(", admitted by {}{end}", grant.issuer)
+        format!(", authenticated by {}{end}", grant.issuer)
     }
 
     /// Returns true if the client consumes a queue or a log that gets the topic.
@@ -277,7 +429,7 @@ impl Inquiry<'_> {
                 && node.backend().appenders_of(topic).iter().flatten().any(|appender| appender.log() == name)
                 && form.suffix.is_none_or(|filter| primer_core::queue::name::matches(filter, topic))
             {
-                self.add(Fine, "subscription", format!("reads the log {name}"), "")?;
+                self.add(Fine, "subscription", format!("reading log {name:?}"), "")?;
                 self.right(denial(&self.hub.settings, &self.hub.access, identity, &whole, Action::Read))?;
                 let is_hidden = !self.hub.access.decider.may_read(identity, topic);
                 if is_hidden {
@@ -292,26 +444,27 @@ impl Inquiry<'_> {
             {
                 continue;
             }
-            self.add(Fine, "subscription", format!("consumes the queue {name} in the group {}", cut(group)), "")?;
+            self.add(Fine, "subscription", format!("consuming queue {name:?} in group {:?}", cut(group)), "")?;
             self.right(denial(&self.hub.settings, &self.hub.access, identity, &whole, Action::Read))?;
             let stats = info.groups.iter().find(|known| known.name == group).map(|known| known.stats);
             let ready = stats.map_or(0, |stats| stats.ready());
             match stats.map(|stats| stats.consumers) {
                 _ if info.is_paused => {
-                    self.add(Fault, "queue", format!("the queue {name} is paused"), "run `primer queue resume`")?;
+                    let hint = format!("run `primer queue resume '{name}'`");
+                    self.add(Fault, "queue", format!("queue {name:?} is paused"), &hint)?;
                 }
-                None => self.add(Fault, "queue", "its group was removed", "subscribe again")?,
+                None => self.add(Fault, "queue", "consumer group was deleted", "subscribe again")?,
                 Some(_) if ready > 0 && session.lock().owes_answer() => self.add(
                     Warning,
                     "prefetch",
-                    format!("gets more only after it has answered a message; {ready} wait in the queue"),
-                    "check that the client answers: `primer trace CLIENT`. To hold several, it needs a `prefetch`",
+                    format!("prefetch limit reached; {ready} waiting in the queue"),
+                    "use `primer trace CLIENT` to check that it acknowledges messages, or increase `prefetch`",
                 )?,
                 Some(all @ 2..) => self.add(
                     Warning,
                     "share",
                     format!("each message goes to one of {all} consumers"),
-                    "a group of its own gets all",
+                    "use a separate consumer group to receive every message",
                 )?,
                 Some(_) => {}
             }
@@ -343,17 +496,17 @@ impl Inquiry<'_> {
         };
         let filter =
             filters.iter().find(|whole| topic::matches(split(whole).0, topic)).map_or("the topic", String::as_str);
-        self.add(Fine, "subscription", format!("is subscribed to {filter}, QoS {qos}"), "")?;
+        self.add(Fine, "subscription", format!("subscribed to {filter} at QoS {qos}"), "")?;
         match shared.filter(|_| direct.is_empty()) {
             Some((_, _, others)) if others.is_empty() => {}
             Some((_, group, others)) => self.add(
                 Warning,
                 "share",
-                format!("shares the messages with {others} (group {group})"),
-                "a subscription without $share gets all",
+                format!("messages are shared with {others} (group {group:?})"),
+                "subscribe without `$share` to receive every message",
             )?,
             None if direct.iter().all(|options| options.no_local) => {
-                self.add(Warning, "no_local", "does not get its own messages (No Local)", "")?;
+                self.add(Warning, "no_local", "No Local is set, so the client does not receive its own messages", "")?;
             }
             None => {}
         }
@@ -371,67 +524,78 @@ impl Inquiry<'_> {
             return self.add(
                 Fault,
                 "right",
-                format!("its SUBSCRIBE to {topic} was denied: {detail}"),
-                "once allowed, the client has to subscribe again",
+                format!("subscription to {topic:?} was denied: {detail}"),
+                "after you grant access, the client must subscribe again",
             );
         }
-        let advice =
+        let hint =
             match list(filters.iter().filter(|whole| is_near(split(whole).0, topic)).map(|whole| format!("{whole:?}")))
             {
                 _ if filters.is_empty() => {
-                    "the client has none at all; after a clean start, a client has to subscribe again".to_owned()
+                    "the client has no subscriptions; if it should publish this topic instead, add `--publish`"
+                        .to_owned()
                 }
-                near if near.is_empty() => format!("its filters: {}", list(filters.into_iter())),
-                near if topic.starts_with('$') => format!("near misses: {near}; a leading wildcard does not match `$`"),
-                near => format!("near misses: {near}"),
+                near if near.is_empty() => format!("current filters: {}", list(filters.into_iter())),
+                near if topic.starts_with('$') => {
+                    format!("similar filters: {near}; a leading wildcard does not match `$`")
+                }
+                near => format!("similar filters: {near}"),
             };
-        self.add(Fault, "subscription", "has no subscription that matches", &advice)
+        self.add(Fault, "subscription", format!("no subscription matches {topic:?}"), &hint)
     }
 
     fn right(&mut self, denial: Option<String>) -> Option<()> {
         match denial {
-            Some(rule) => {
-                let advice = "change the rules with `primer acl`, or in the file and reload the broker";
-                self.add(Fault, "right", format!("may not read it: {rule}"), advice)
-            }
-            None => self.add(Fine, "right", "may read it", ""),
+            Some(rule) => self.add(Fault, "right", format!("not authorized to read: {rule}"), ACL_HINT),
+            None => self.add(Fine, "right", "authorized to read", ""),
         }
     }
 
-    /// Checks the way from the publishers to the routing: their rights, the rules, and other refusals.
+    /// Checks the path from the publishers to routing: their permissions, the rules, and other rejections.
     fn publishers(&mut self, topic: &str) -> Option<()> {
-        let is_refused = |one: &&Entry| {
-            one.incident.kind == Kind::Refusal
-                && one.incident.topic == cut(topic)
-                && ![MAY_NOT_SUBSCRIBE, CANNOT_SUBSCRIBE, Reason::ByRule.name()].contains(&&*one.incident.reason)
+        let is_rejected = |entry: &&Entry| {
+            let Incident { topic: rejected, reason, .. } = &entry.incident;
+            is_rejected_publish(&entry.incident) && rejected == cut(topic) && reason != Reason::ByRule.name()
         };
-        if let Some(entry) = self.incidents.iter().find(is_refused) {
+        if let Some(entry) = self.incidents.iter().find(is_rejected) {
             let Incident { client, detail, .. } = explained(self.hub, entry);
-            let still_holds = entry.denied.as_deref().is_none_or(|(identity, action)| {
-                denial(&self.hub.settings, &self.hub.access, identity, topic, *action).is_some()
-            });
-            let text = format!(
-                "the publisher {client} was refused {} ago: {detail}",
-                span(entry.age_ms(&self.hub.plane.clock))
-            );
+            let is_current = self.is_still_denied(entry) != Some(false) && self.is_recent(entry);
             self.add(
-                if still_holds && self.is_recent(entry) { Fault } else { Warning },
+                if is_current { Fault } else { Warning },
                 "publisher",
-                text,
-                "messages of other publishers may arrive: see --follow",
+                format!("a publish from client {client:?} was rejected {} ago: {detail}", self.age(entry)),
+                "messages from other publishers may still arrive; use `--follow` to watch them",
             )?;
         }
-        for (passes, text) in
-            self.hub.plane.node.backend().ingress_of(topic).into_iter().flat_map(|ingress| ingress.dry_run(topic))
-        {
-            self.add(
-                if passes { Fine } else { Fault },
-                "rule",
-                text,
-                if passes { "" } else { "see `primer rule trace`" },
-            )?;
+        self.ingress_rules(topic)?;
+        self.similar_topics(topic)
+    }
+
+    fn ingress_rules(&mut self, topic: &str) -> Option<()> {
+        let ingress = self.hub.plane.node.backend().ingress_of(topic);
+        for (passes, text) in ingress.into_iter().flat_map(|ingress| ingress.dry_run(topic)) {
+            let (severity, hint) = if passes { (Fine, "") } else { (Fault, "run `primer rule trace` for details") };
+            self.add(severity, "rule", text, hint)?;
         }
         Some(())
+    }
+
+    /// Warns if publishers use a topic that differs from this one only by a likely typo.
+    ///
+    /// The broker knows only retained topics, and those that it has sampled for a monitoring tool.
+    fn similar_topics(&mut self, topic: &str) -> Option<()> {
+        let retained = topics::retained(&self.hub.plane.retained, &self.hub.plane.clock, "").topics;
+        let mut known: BTreeSet<String> = retained.into_iter().map(|row| row.last.topic).collect();
+        known.extend(self.hub.diagnostics.watch.samples(self.now_ms).0.iter().map(|sample| sample.topic.clone()));
+        if known.contains(topic) {
+            return Some(());
+        }
+        known.retain(|other| is_near(other, topic));
+        if known.is_empty() {
+            return Some(());
+        }
+        let hint = format!("similar topics: {}", quoted(known));
+        self.add(Warning, "topic", format!("no recent or retained message found on {topic:?}"), &hint)
     }
 
     fn backlog(&mut self, session: &SharedSession) -> Option<()> {
@@ -452,43 +616,43 @@ impl Inquiry<'_> {
             self.add(
                 Fault,
                 "size",
-                format!("has missed messages above its limit of {packet_bytes_max} bytes"),
-                "raise the client's Maximum Packet Size",
+                format!("messages larger than the client's limit of {packet_bytes_max} bytes were dropped"),
+                "increase the client's Maximum Packet Size",
             )?;
         }
         if has_expired {
-            self.add(Warning, "expiry", "messages have expired in its session", "")?;
+            self.add(Warning, "expiry", "messages expired before they were delivered", "")?;
         }
         if let Some(bytes) = unread {
-            let advice = "the client or its network is too slow: subscribe to less, or use QoS 1 and a queue";
+            let hint = "the client or its network is too slow; subscribe to fewer topics, or use QoS 1 and a queue";
             self.add(
                 if is_slow { Fault } else { Warning },
                 "socket",
-                format!("does not read fast enough: {bytes} bytes wait for its socket"),
-                advice,
+                format!("slow consumer: {bytes} bytes are waiting to be sent"),
+                hint,
             )?;
         }
         if credit == 0 {
             let text = format!(
-                "has not acknowledged {in_flight} messages, which is its limit (Receive Maximum); {} more wait",
+                "Receive Maximum reached: {in_flight} unacknowledged, {} more waiting",
                 waiting.saturating_sub(in_flight)
             );
             self.add(
                 if oldest_ms >= Some(STUCK_MS) { Fault } else { Warning },
                 "window",
                 text,
-                "check that the client acknowledges: `primer trace CLIENT`",
+                "use `primer trace CLIENT` to check that it acknowledges messages",
             )?;
         }
         if is_full {
             self.add(
                 Fault,
                 "backlog",
-                format!("its session is full, with {waiting} messages"),
-                "see sessions.max_queued_messages and sessions.overflow",
+                format!("session queue is full ({waiting} messages)"),
+                "see `sessions.max_queued_messages` and `sessions.overflow`",
             )?;
         }
-        self.add(Fine, "backlog", format!("has room in its session: {waiting} waiting, {in_flight} unacknowledged"), "")
+        self.add(Fine, "backlog", format!("session queue: {waiting} queued, {in_flight} unacknowledged"), "")
     }
 }
 

@@ -149,7 +149,7 @@ async fn programs_and_wills_go_by_it_as_well() {
     node.publish(Message::new("change").topic("in/1")).await.unwrap();
     assert_eq!(reader.read().await, "Publish out/changed 0 changed");
     let refused = node.publish(Message::new("refuse").topic("in/1")).await.unwrap_err();
-    assert!(refused.to_string().contains("a rule refused"), "{refused}");
+    assert!(refused.to_string().contains("rejected by a rule"), "{refused}");
     let mut dying = Client::of(&broker);
     dying
         .send(&Packet::Connect(Box::new(Connect {

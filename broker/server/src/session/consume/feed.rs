@@ -14,6 +14,7 @@ use primer_core::{
     address::{DeliveryForm, Dialect, FilterAddress, rule_topic},
     message::Message,
 };
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::{
     ReasonCode,
     codec::packet::{QoS, RetainHandling, SubscribeOptions},
@@ -87,7 +88,7 @@ pub(crate) enum Next {
 
 /// Reason code for a subscription that cannot be served, with the reason in words.
 #[derive(Debug)]
-pub(crate) struct Unserved(pub(crate) ReasonCode, pub(crate) String);
+pub(crate) struct Unserved(pub(crate) ReasonCode, pub(crate) Diagnostic);
 
 impl Feed {
     /// Creates a subscription that does not consume yet.
@@ -223,9 +224,10 @@ impl Feed {
         }
         let look = match address {
             Some(FilterAddress::Queue { name, .. }) => format!("subscribe to $browse/{name}"),
-            _ => "leave out $share/".to_owned(),
+            _ => "remove the $share/ prefix".to_owned(),
         };
-        let why = format!("QoS 0 would lose messages of this group: use QoS 1 (-q 1) to take them, or {look} to look");
+        let why = Diagnostic::new("cannot consume at QoS 0 because messages could be lost")
+            .with_hint(format!("use QoS 1 (`-q 1`), or {look} to read without consuming"));
         Err(Unserved(ReasonCode::IMPLEMENTATION_SPECIFIC, why))
     }
 
@@ -295,10 +297,8 @@ impl Feed {
     fn is_explicit(&mut self, worker: Worker<'_>, is_demanded: bool) -> Result<bool, Unserved> {
         if is_demanded && !self.form.is_explicit && !worker.is_v5 {
             self.close();
-            let why = format!(
-                "its group acknowledges explicitly, and before MQTT 5.0 that needs $ack/+/ in front of {}",
-                self.form.address
-            );
+            let why = Diagnostic::new("consumer group requires explicit acknowledgments")
+                .with_hint(format!("use MQTT 5.0, or subscribe to $ack/+/{}", self.form.address));
             return Err(Unserved(ReasonCode::TOPIC_FILTER_INVALID, why));
         }
         // At QoS 0 nothing could take the place of the answers, if the group stopped demanding them.
@@ -318,23 +318,22 @@ impl Feed {
     fn tell_withheld(&mut self, worker: Worker<'_>, topic: &str) {
         let Some(reader) = worker.restricted.filter(|_| !self.has_withheld) else { return };
         self.has_withheld = true;
-        let client = reader.client_id.escape_debug();
-        let filter = self.whole.escape_debug();
-        let topic = topic.escape_debug();
-        let what = format_args!("records for {client} ('{filter}'), the first on '{topic}': it may not read there");
-        worker.denials.tell(worker.clock.now_ms(), what);
+        worker.denials.log(worker.clock.now_ms(), || {
+            let _span = reader.span().entered();
+            tracing::info!(filter = &*self.whole, topic, "skipping log records that client is not authorized to read");
+        });
     }
 }
 
 impl From<LogError> for Unserved {
     fn from(error: LogError) -> Self {
         match &error {
-            LogError::TooMany(_) | LogError::TooManyTopics => Self(ReasonCode::QUOTA_EXCEEDED, error.to_string()),
+            LogError::TooMany(_) | LogError::TooManyTopics => Self(ReasonCode::QUOTA_EXCEEDED, error.into()),
             LogError::Unknown(name) if name.contains('/') => {
-                let why = format!("{error}. A filter follows the start, as in $log/NAME/from/latest/FILTER");
-                Self(ReasonCode::TOPIC_FILTER_INVALID, why)
+                let hint = "put the topic filter after the start position, as in $log/NAME/from/latest/FILTER";
+                Self(ReasonCode::TOPIC_FILTER_INVALID, Diagnostic::from(error).with_hint(hint))
             }
-            _ => Self(ReasonCode::TOPIC_FILTER_INVALID, error.to_string()),
+            _ => Self(ReasonCode::TOPIC_FILTER_INVALID, error.into()),
         }
     }
 }
@@ -345,12 +344,12 @@ fn of_group(number: u64, lease: frontend::Lease, is_explicit: bool) -> Lease {
 
 /// Joins a consumer group of a queue.
 fn join(worker: Worker<'_>, name: &str, group: &str) -> Result<Consumer, Unserved> {
-    let no_room = |why: &dyn ToString| Unserved(ReasonCode::QUOTA_EXCEEDED, why.to_string());
-    let queue = worker.node.queue(name).map_err(|error| no_room(&error))?;
+    let no_room = |why: Diagnostic| Unserved(ReasonCode::QUOTA_EXCEEDED, why);
+    let queue = worker.node.queue(name).map_err(|error| no_room(error.into()))?;
     if !worker.account.may_begin(worker.node, worker.budget, &queue) {
         queue.forget_unless_used();
-        return Err(no_room(&"the client has created too many queues"));
+        return Err(no_room("client has created too many queues".into()));
     }
     let group = queue.backend().group_for(group, worker.options.tenant);
-    group.and_then(|group| group.consume_with(worker.options)).map_err(|error| no_room(&error))
+    group.and_then(|group| group.consume_with(worker.options)).map_err(|error| no_room(error.into()))
 }

@@ -181,7 +181,7 @@ impl OpenLeases {
     /// Passes on the acknowledgements of one read.
     pub(crate) fn end_read(&mut self) {
         if self.acknowledged.send() > 0 {
-            tracing::debug!("a consumer answered after its lease was over");
+            tracing::debug!("ignoring acknowledgment for expired lease");
         }
     }
 
@@ -202,14 +202,13 @@ impl OpenLeases {
         };
         self.on_answered(lease.number);
         let ended = match reason {
-            ReasonCode::PAYLOAD_FORMAT_INVALID => {
-                of_group.end(Verdict::Reject, Some("the consumer has answered with 0x99 (payload format invalid)"))
-            }
+            ReasonCode::PAYLOAD_FORMAT_INVALID => of_group
+                .end(Verdict::Reject, Some("rejected by consumer with reason code 0x99 (payload format invalid)")),
             _ if reason.is_error() => of_group.end(Verdict::Nack { delay_ms: None }, None),
             _ => of_group.end(Verdict::Ack, None),
         };
         if ended.is_err() {
-            tracing::debug!("a consumer answered after its lease was over");
+            tracing::debug!("ignoring acknowledgment for expired lease");
         }
     }
 

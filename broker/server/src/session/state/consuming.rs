@@ -109,8 +109,8 @@ impl Consuming {
         let logs = self.subscriptions.iter().filter(|feed| feed.log.is_some()).count();
         let is_full = if is_log { logs >= LOGS_READ_MAX } else { self.len() >= QUEUES_CONSUMED_MAX };
         if is_new && is_full {
-            let why = "the session has too many subscriptions to queues or logs";
-            return Err(Unserved(ReasonCode::QUOTA_EXCEEDED, why.to_owned()));
+            let why = "too many queue or log subscriptions in this session";
+            return Err(Unserved(ReasonCode::QUOTA_EXCEEDED, why.into()));
         }
         let opened = self.add(whole, form, qos, id).open(worker, start);
         if opened.is_err() {
@@ -253,9 +253,16 @@ fn may_consume(settings: &Settings, access: &AccessControl, reader: Option<&Iden
 
 /// Logs why a subscription gets no messages.
 fn tell_unserved(plane: &Plane, stats: &Stats, client_id: &str, whole: &str, Unserved(_, why): &Unserved) {
-    let client = client_id.escape_debug();
-    let filter = whole.escape_debug();
-    stats.denials.tell(plane.clock.now_ms(), format_args!("messages for {client} ('{filter}'): {why}"));
+    stats.denials.log(plane.clock.now_ms(), || {
+        tracing::info!(
+            parent: None,
+            client = client_id,
+            filter = whole,
+            error = why.message.as_str(),
+            hint = why.hint.as_deref(),
+            "cannot deliver messages to subscription"
+        );
+    });
 }
 
 /// Result of one turn of a subscription.

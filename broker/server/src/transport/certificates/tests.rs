@@ -20,9 +20,9 @@ fn good(name: &str) -> (ScratchDir, Authority, TlsOptions) {
     (folder, authority, TlsOptions { certificates, key, ..TlsOptions::default() })
 }
 
-/// Checks that the options cause an error whose message contains all of these words.
+/// Checks that the options cause an error whose message and hint contain all of these words.
 fn says(options: &TlsOptions, words: &[&str]) {
-    let error = read_all(options).unwrap_err().to_string();
+    let error = crate::diagnostics::with_inline_hint(&read_all(options).unwrap_err().into());
     for word in words {
         assert!(error.contains(word), "{word}: {error}");
     }
@@ -42,11 +42,11 @@ fn a_good_pair_is_read() {
 fn a_file_that_cannot_be_read_is_named() {
     let (folder, _, good) = good("unreadable");
     let missing = folder.file("gone.pem");
-    says(&TlsOptions { key: missing.clone(), ..good.clone() }, &["cannot read", "gone.pem", "check the path"]);
+    says(&TlsOptions { key: missing.clone(), ..good.clone() }, &["failed to read", "gone.pem", "check the path"]);
     says(&TlsOptions { certificates: missing, ..good.clone() }, &["gone.pem"]);
     says(
         &TlsOptions { certificates: folder.path().to_owned(), ..good },
-        &["cannot read", "unreadable", "a file in it"],
+        &["failed to read", "unreadable", "not a directory"],
     );
 }
 
@@ -54,20 +54,26 @@ fn a_file_that_cannot_be_read_is_named() {
 fn a_file_without_what_it_should_have_says_what_it_has() {
     let (folder, mut authority, good) = good("missing");
     let empty = write(&folder, "empty.pem", "");
-    says(&TlsOptions { certificates: empty.clone(), ..good.clone() }, &["empty.pem has no certificate", "BEGIN CERT"]);
-    says(&TlsOptions { key: empty.clone(), ..good.clone() }, &["empty.pem has no private key", "BEGIN PRIVATE KEY"]);
+    says(
+        &TlsOptions { certificates: empty.clone(), ..good.clone() },
+        &["no certificate found in", "empty.pem", "BEGIN CERT"],
+    );
+    says(
+        &TlsOptions { key: empty.clone(), ..good.clone() },
+        &["no private key found in", "empty.pem", "`PRIVATE KEY`"],
+    );
     let exchanged = TlsOptions { certificates: good.key.clone(), key: good.certificates.clone(), ..good.clone() };
-    says(&exchanged, &["server.key has no certificate", "exchanged"]);
+    says(&exchanged, &["no certificate found in", "server.key", "swapped"]);
     let both = TlsOptions { key: good.certificates.clone(), ..good.clone() };
-    says(&both, &["server.pem has no private key", "exchanged"]);
+    says(&both, &["no private key found in", "server.pem", "swapped"]);
     let request = "-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----\n";
     let request = write(&folder, "request.pem", request);
-    says(&TlsOptions { certificates: request, ..good.clone() }, &["request.pem", "an authority has to sign"]);
+    says(&TlsOptions { certificates: request, ..good.clone() }, &["request.pem", "signed by a CA"]);
     let public = write(&folder, "public.pem", "-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n");
-    says(&TlsOptions { key: public, ..good.clone() }, &["public.pem", "the other half"]);
+    says(&TlsOptions { key: public, ..good.clone() }, &["public.pem", "contains a public key"]);
     let authorities = write(&folder, "ca.pem", &authority.certificate_pem);
     let listed = TlsOptions { client_authorities: Some(authorities), revoked: Some(empty), ..good.clone() };
-    says(&listed, &["empty.pem has no revocation list", "BEGIN X509 CRL"]);
+    says(&listed, &["no revocation list found in", "empty.pem", "BEGIN X509 CRL"]);
     // Certificate and key may be in one file.
     let issued = authority.server(&["one.example"]);
     let one = write(&folder, "one.pem", &format!("{}{}", issued.key_pem, issued.certificate_pem));
@@ -82,7 +88,10 @@ fn an_encrypted_key_says_how_to_decrypt_it() {
                -----END RSA PRIVATE KEY-----\n";
     for text in [new, old] {
         let key = write(&folder, "locked.key", text);
-        says(&TlsOptions { key, ..good.clone() }, &["locked.key is encrypted", "openssl pkey -in ", "-out NEW.pem"]);
+        says(
+            &TlsOptions { key, ..good.clone() },
+            &["encrypted private key in", "locked.key", "openssl pkey -in ", "-out NEW.pem"],
+        );
     }
 }
 
@@ -90,10 +99,10 @@ fn an_encrypted_key_says_how_to_decrypt_it() {
 fn a_key_of_another_certificate_is_told_from_a_good_one() {
     let (folder, mut authority, good) = good("mismatch");
     let (_, key) = authority.server(&["other.example"]).write(&folder, "other");
-    says(&TlsOptions { key, ..good.clone() }, &["other.key does not belong to", "server.pem"]);
+    says(&TlsOptions { key, ..good.clone() }, &["other.key does not match", "server.pem"]);
     let own = fs::read_to_string(&good.certificates).unwrap();
     let reversed = write(&folder, "reversed.pem", &format!("{}{own}", authority.certificate_pem));
-    says(&TlsOptions { certificates: reversed, ..good }, &["does not come first in its file"]);
+    says(&TlsOptions { certificates: reversed, ..good }, &["server certificate comes first"]);
 }
 
 #[test]
@@ -104,16 +113,22 @@ fn der_and_damage_are_named() {
     says(&TlsOptions { certificates: der.clone(), ..good.clone() }, &["server.der", "DER", "openssl x509 -inform der"]);
     says(&TlsOptions { key: der.clone(), ..good.clone() }, &["server.der", "openssl pkey -inform der"]);
     let cut = write(&folder, "cut.pem", "-----BEGIN CERTIFICATE-----\nAAAA\n");
-    says(&TlsOptions { certificates: cut, ..good.clone() }, &["cut.pem: the PEM in it cannot be used"]);
+    says(&TlsOptions { certificates: cut, ..good.clone() }, &["invalid PEM data in", "cut.pem: "]);
     let noise = write(&folder, "noise.pem", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
-    says(&TlsOptions { certificates: noise.clone(), ..good.clone() }, &["noise.pem: the first certificate"]);
+    says(
+        &TlsOptions { certificates: noise.clone(), ..good.clone() },
+        &["invalid server certificate in", "noise.pem: "],
+    );
     let noisy_key = write(&folder, "noise.key", "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n");
-    says(&TlsOptions { key: noisy_key, ..good.clone() }, &["noise.key: the key cannot be used", "ECDSA"]);
-    says(&TlsOptions { client_authorities: Some(noise), ..good.clone() }, &["noise.pem: certificate 1 cannot be used"]);
+    says(&TlsOptions { key: noisy_key, ..good.clone() }, &["invalid private key in", "noise.key: ", "ECDSA"]);
+    says(
+        &TlsOptions { client_authorities: Some(noise), ..good.clone() },
+        &["invalid certificate #1 in", "noise.pem: "],
+    );
     let list = write(&folder, "list.pem", "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n");
     let authorities = Some(good.certificates.clone());
     let options = TlsOptions { client_authorities: authorities, revoked: Some(list), ..good };
-    says(&options, &["list.pem: revocation list 1 cannot be used"]);
+    says(&options, &["invalid revocation list #1 in", "list.pem: "]);
 }
 
 #[test]
@@ -128,7 +143,7 @@ fn other_certificates_are_held_to_the_same() {
     assert!(Arc::ptr_eq(own, material.names.find(Some("unknown.example"))));
     says(
         &TlsOptions { others: vec![(other.0, good.key.clone())], ..good },
-        &["server.key does not belong", "other.pem"],
+        &["server.key does not match", "other.pem"],
     );
 }
 
@@ -154,8 +169,8 @@ fn names_are_exact_or_stand_for_one_label() {
 fn what_does_not_go_together_is_refused() {
     let (folder, authority, good) = good("options");
     let list = write(&folder, "list.pem", &authority.revoke(&[]));
-    says(&TlsOptions { requires_certificate: true, ..good.clone() }, &["set client_authorities"]);
-    says(&TlsOptions { revoked: Some(list), ..good }, &["set client_authorities"]);
+    says(&TlsOptions { requires_certificate: true, ..good.clone() }, &["need a client CA"]);
+    says(&TlsOptions { revoked: Some(list), ..good }, &["need a client CA"]);
 }
 
 #[test]

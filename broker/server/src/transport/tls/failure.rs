@@ -2,63 +2,59 @@
 
 use std::io;
 
+use primer_diagnostic::Diagnostic;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-/// Adds an explanation of the cause to an error.
+/// Explains the cause of an error. The inner error of a TLS failure is a [`Diagnostic`].
 pub(super) fn explain(error: io::Error) -> io::Error {
     let Some(cause) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
         return if error.kind() == io::ErrorKind::UnexpectedEof {
-            io::Error::new(error.kind(), "the client closed the connection during the TLS handshake")
+            io::Error::new(error.kind(), "connection closed by client")
         } else {
             error
         };
     };
-    let text = match cause {
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "the client does not speak TLS, and this listener takes nothing else: \
-             have it connect with TLS (mqtts://, wss://, --cafile)"
-                .to_owned()
-        }
-        Error::NoCertificatesPresented => {
-            "the client has no certificate, and this listener requires one of its authorities".to_owned()
-        }
-        Error::InvalidCertificate(error) => format!("the client's certificate was refused: {}", refused(error)),
+    let explained = match cause {
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => Diagnostic::new("client is not using TLS")
+            .with_hint("enable TLS in the client (mqtts://, wss:// or `--cafile`)"),
+        Error::NoCertificatesPresented => "client certificate required, but none was sent".into(),
+        Error::InvalidCertificate(error) => refused(error).context("client certificate rejected"),
         Error::AlertReceived(alert) => alert_of_client(*alert),
-        Error::PeerIncompatible(why) => format!("client and listener have no version or cipher in common: {why:?}"),
-        other => format!("TLS failed: {other}"),
+        Error::PeerIncompatible(why) => format!("no TLS version or cipher suite in common ({why:?})").into(),
+        other => format!("protocol error: {other}").into(),
     };
-    io::Error::new(io::ErrorKind::InvalidData, text)
+    io::Error::new(io::ErrorKind::InvalidData, explained)
 }
 
-fn alert_of_client(alert: AlertDescription) -> String {
+fn alert_of_client(alert: AlertDescription) -> Diagnostic {
     use AlertDescription::{
         BadCertificate, CertificateExpired, CertificateUnknown, DecryptError, UnknownCA, UnsupportedCertificate,
     };
     match alert {
-        UnknownCA | CertificateUnknown | BadCertificate | UnsupportedCertificate | DecryptError => format!(
-            "the client does not trust this listener's certificate ({alert:?}): \
-             give the client its authority, and check that the certificate has the name by which the client connects"
-        ),
-        CertificateExpired => "the client says that this listener's certificate has expired".to_owned(),
-        other => format!("the client ended the TLS handshake: {other:?}"),
+        UnknownCA | CertificateUnknown | BadCertificate | UnsupportedCertificate | DecryptError => Diagnostic::new(
+            format!("client does not trust the server certificate ({alert:?})"),
+        )
+        .with_hint("configure the client with the CA certificate, and check that the hostname matches the certificate"),
+        CertificateExpired => "client reports that the server certificate has expired".into(),
+        other => format!("client sent alert {other:?}").into(),
     }
 }
 
-fn refused(error: &CertificateError) -> String {
+fn refused(error: &CertificateError) -> Diagnostic {
     use CertificateError::{
         BadSignature, Expired, ExpiredContext, InvalidPurpose, InvalidPurposeContext, NotValidYet, NotValidYetContext,
         Revoked, UnknownIssuer, UnknownRevocationStatus,
     };
     match error {
-        Revoked => "its authority has revoked it".to_owned(),
-        BadSignature => "an authority of this listener has the name of its issuer, and has not signed it".to_owned(),
-        UnknownIssuer => "no authority of this listener has signed it".to_owned(),
-        Expired | ExpiredContext { .. } => "it has expired".to_owned(),
-        NotValidYet | NotValidYetContext { .. } => "it is not valid yet: check this machine's clock".to_owned(),
-        UnknownRevocationStatus => "there is no revocation list of its authority".to_owned(),
-        InvalidPurpose | InvalidPurposeContext { .. } => {
-            "it is not for clients (extended key usage clientAuth)".to_owned()
+        Revoked => "certificate has been revoked".into(),
+        BadSignature => "issuer name matches a trusted CA, but the signature is invalid".into(),
+        UnknownIssuer => "not signed by a trusted CA".into(),
+        Expired | ExpiredContext { .. } => "certificate has expired".into(),
+        NotValidYet | NotValidYetContext { .. } => {
+            Diagnostic::new("certificate is not valid yet").with_hint("check the broker's system clock")
         }
-        other => other.to_string(),
+        UnknownRevocationStatus => "no revocation list found for the issuing CA".into(),
+        InvalidPurpose | InvalidPurposeContext { .. } => "extended key usage does not include clientAuth".into(),
+        other => other.to_string().into(),
     }
 }

@@ -29,7 +29,7 @@ use super::{
     certificates::{Material, TlsError, files},
     subject::ClientName,
 };
-use crate::{access::Credential, limits::TLS_UNSENT_BYTES_MAX, options::TlsOptions};
+use crate::{access::Credential, diagnostics::expiry::Expiry, limits::TLS_UNSENT_BYTES_MAX, options::TlsOptions};
 
 /// ALPN name for MQTT directly after the handshake.
 pub const ALPN_MQTT: &str = "mqtt";
@@ -60,6 +60,7 @@ struct Serving {
     without_alpn: Arc<ServerConfig>,
     verifier: Arc<dyn ClientCertVerifier>,
     expires_at_s: i64,
+    expiries: Vec<Expiry>,
     digest: u64,
 }
 
@@ -112,6 +113,10 @@ impl Tls {
         self.0.serving.read().expires_at_s
     }
 
+    pub(crate) fn expiries(&self) -> Vec<Expiry> {
+        self.0.serving.read().expiries.clone()
+    }
+
     /// Performs the handshake. Returns the name of the client if it has a certificate from one of the authorities. The
     /// caller limits the time.
     ///
@@ -137,7 +142,7 @@ impl Tls {
         let stream = start.into_stream_with(config, bound).await.map_err(failure::explain)?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let name = certificate.map(|certificate| ClientName::of(certificate)).transpose().map_err(|error| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("the client's certificate: {error}"))
+            io::Error::new(io::ErrorKind::InvalidData, format!("invalid client certificate: {error}"))
         })?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let credential = self.credential(serving.digest, chain);
@@ -159,11 +164,12 @@ impl Tls {
 
 impl Serving {
     fn load(options: &TlsOptions, alpn: &str, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let Material { names, authorities, revoked, expires_at_s, digest } = Material::read(options, provider)?;
+        let Material { names, authorities, revoked, expires_at_s, expiries, digest } =
+            Material::read(options, provider)?;
         let versions: &[&SupportedProtocolVersion] = if options.only_tls13 { &[&TLS13] } else { &[&TLS13, &TLS12] };
         let unusable = |path: &std::path::Path, why: String| TlsError::Damaged {
             path: path.to_owned(),
-            what: "what is in it".to_owned(),
+            what: "TLS configuration".to_owned(),
             why,
         };
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
@@ -194,7 +200,14 @@ impl Serving {
         let without_alpn = builder.with_cert_resolver(Arc::new(names));
         let mut config = without_alpn.clone();
         config.alpn_protocols = vec![alpn.as_bytes().to_vec()];
-        Ok(Self { config: Arc::new(config), without_alpn: Arc::new(without_alpn), verifier, expires_at_s, digest })
+        Ok(Self {
+            config: Arc::new(config),
+            without_alpn: Arc::new(without_alpn),
+            verifier,
+            expires_at_s,
+            expiries,
+            digest,
+        })
     }
 }
 

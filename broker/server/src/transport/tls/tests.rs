@@ -126,7 +126,8 @@ impl Client {
 
     /// Connects, expects a refusal by the listener, and returns the listener's error.
     pub(super) async fn refused(self, tls: &Tls) -> String {
-        self.connect(tls).await.1.map(|_| ()).unwrap_err().to_string()
+        let error = self.connect(tls).await.1.map(|_| ()).unwrap_err();
+        crate::diagnostics::with_inline_hint(&crate::transport::origin::tls_failure(error))
     }
 }
 
@@ -165,7 +166,7 @@ async fn tls_1_2_can_be_refused() {
     setup.options.only_tls13 = true;
     let tls = setup.load();
     let error = setup.client().speaking(&TLS12).refused(&tls).await;
-    assert!(error.contains("no version or cipher in common"), "{error}");
+    assert!(error.contains("no TLS version or cipher suite in common"), "{error}");
     setup.client().connected(&tls).await;
 }
 
@@ -258,7 +259,7 @@ async fn certificates_of_clients_are_required_or_welcome() {
     let device = setup.authority.client("device", None);
     let tls = setup.load();
     let error = setup.client().refused(&tls).await;
-    assert!(error.contains("this listener requires one"), "{error}");
+    assert!(error.contains("client certificate required"), "{error}");
     setup.options.requires_certificate = false;
     let tls = setup.load();
     assert_eq!(setup.client().connected(&tls).await.2, None);
@@ -271,15 +272,15 @@ async fn certificates_that_do_not_count_are_refused_with_the_reason() {
         let mut setup = Setup::new("refused").knows_clients(requires);
         let mut others = Authority::new("authority"); // the same name with another key
         let cases = [
-            (others.client("device", None), "has not signed it"),
-            (Authority::new("another").client("device", None), "no authority of this listener has signed it"),
-            (setup.authority.expired_client("device"), "it has expired"),
-            (setup.authority.server(&["device.example"]), "it is not for clients"),
+            (others.client("device", None), "the signature is invalid"),
+            (Authority::new("another").client("device", None), "not signed by a trusted CA"),
+            (setup.authority.expired_client("device"), "certificate has expired"),
+            (setup.authority.server(&["device.example"]), "does not include clientAuth"),
         ];
         let tls = setup.load();
         for (issued, says) in cases {
             let error = setup.client().with(&issued).refused(&tls).await;
-            assert!(error.contains("the client's certificate was refused"), "{error}");
+            assert!(error.contains("client certificate rejected"), "{error}");
             assert!(error.contains(says), "{error}");
         }
     }
@@ -303,7 +304,7 @@ async fn a_revoked_certificate_is_refused_from_the_next_reload_on() {
     assert!(tls.reload().unwrap());
     // Resuming an earlier session does not bypass the revocation list.
     let error = connect(&config, host, &tls).await.1.map(|_| ()).unwrap_err().to_string();
-    assert!(error.contains("its authority has revoked it"), "{error}");
+    assert!(error.contains("certificate has been revoked"), "{error}");
     setup.client().with(&good).connected(&tls).await;
     // The existing connection continues.
     client.write_all(b"x").await.unwrap();
@@ -317,7 +318,7 @@ async fn a_list_of_another_authority_does_not_do() {
     setup.options.revoked = Some(list);
     let device = setup.authority.client("device", None);
     let error = setup.client().with(&device).refused(&setup.load()).await;
-    assert!(error.contains("no revocation list of its authority"), "{error}");
+    assert!(error.contains("no revocation list found"), "{error}");
 }
 
 #[tokio::test]
@@ -370,14 +371,14 @@ async fn the_certificate_is_that_of_the_name_asked_for() {
     let (client, server) = Client { host: "unknown.example", ..setup.client() }.connect(&tls).await;
     assert!(client.is_err());
     let error = server.map(|_| ()).unwrap_err().to_string();
-    assert!(error.contains("does not trust this listener's certificate"), "{error}");
+    assert!(error.contains("does not trust the server certificate"), "{error}");
 }
 
 #[tokio::test]
 async fn a_client_without_the_authority_is_explained() {
     let setup = Setup::new("untrusted");
     let error = Client::new(&Authority::new("another").certificate_pem).refused(&setup.load()).await;
-    assert!(error.contains("give the client its authority"), "{error}");
+    assert!(error.contains("configure the client with the CA certificate"), "{error}");
 }
 
 /// Returns the listener's error for these bytes from a client that then stops sending.
@@ -393,12 +394,12 @@ async fn what_is_no_tls_is_named() {
     let setup = Setup::new("plain");
     let tls = setup.load();
     let cases: [(&[u8], &str); 6] = [
-        (b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0", "does not speak TLS"),
-        (b"GET / HTTP/1.1\r\n\r\n", "does not speak TLS"),
-        (&[0xff; 5000], "does not speak TLS"),
-        (b"", "closed the connection during the TLS handshake"),
-        (&[0x16, 3, 1, 0, 100, 1, 0, 0, 96], "closed the connection during the TLS handshake"),
-        (&[0x16, 3, 1, 0, 4, 1, 0, 0, 0], "TLS failed"),
+        (b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0", "is not using TLS"),
+        (b"GET / HTTP/1.1\r\n\r\n", "is not using TLS"),
+        (&[0xff; 5000], "is not using TLS"),
+        (b"", "connection closed by client"),
+        (&[0x16, 3, 1, 0, 100, 1, 0, 0, 96], "connection closed by client"),
+        (&[0x16, 3, 1, 0, 4, 1, 0, 0, 0], "protocol error"),
     ];
     for (bytes, says) in cases {
         let error = sent(&tls, bytes).await;
@@ -417,7 +418,7 @@ async fn a_hello_without_an_end_is_bounded() {
         bytes.extend([0; 0x4000]);
     }
     let error = sent(&setup.load(), &bytes).await;
-    assert!(error.contains("TLS failed"), "{error}");
+    assert!(error.contains("protocol error"), "{error}");
 }
 
 #[tokio::test]

@@ -48,15 +48,19 @@ impl Close {
     /// Reads the status code from a client's close frame. Returns an error if the frame is invalid.
     fn read(payload: &[u8]) -> Result<Self, &'static str> {
         let Some((code, reason)) = payload.split_first_chunk::<2>() else {
-            return if payload.is_empty() { Ok(Self(None)) } else { Err("a close frame with half of a status code") };
+            return if payload.is_empty() {
+                Ok(Self(None))
+            } else {
+                Err("WebSocket close frame has a truncated status code")
+            };
         };
         let code = u16::from_be_bytes(*code);
         if !matches!(code, 1000..=1003 | 1007..=1014 | 3000..=4999) {
-            return Err("a close frame with a status code that none may have");
+            return Err("WebSocket close frame has an invalid status code");
         }
         match std::str::from_utf8(reason) {
             Ok(_) => Ok(Self(Some(code))),
-            Err(_) => Err("a close frame whose reason is not UTF-8"),
+            Err(_) => Err("WebSocket close reason is not valid UTF-8"),
         }
     }
 
@@ -193,7 +197,7 @@ impl Decoder {
         let [first, second, rest @ ..] = &self.head;
         match self.head_len {
             1 => return Self::check_first(*first, self.is_in_message).map(|()| false),
-            2 if second & 0x80 == 0 => return Err(End::fault("a frame without a mask, which a client's must have")),
+            2 if second & 0x80 == 0 => return Err(End::fault("WebSocket frame from client must be masked")),
             _ => {}
         }
         let (length_bytes, length) = match second & 0x7f {
@@ -206,10 +210,10 @@ impl Decoder {
         }
         self.head_len = 0;
         if (length_bytes == 2 && length < 126) || (length_bytes == 8 && length <= u64::from(u16::MAX)) {
-            return Err(End::fault("a frame whose length is written longer than it has to be"));
+            return Err(End::fault("WebSocket frame length is not minimally encoded"));
         }
         if length >> 63 != 0 {
-            return Err(End::fault("a frame whose length is no number"));
+            return Err(End::fault("invalid WebSocket frame length"));
         }
         let mask = rest.get(length_bytes..).and_then(|rest| rest.first_chunk());
         self.mask = mask.copied().unwrap_or_default();
@@ -218,7 +222,7 @@ impl Decoder {
         let opcode = Opcode::of(*first).filter(|opcode| opcode.is_control());
         self.control = opcode;
         match opcode {
-            Some(_) if length > CONTROL_BYTES_MAX => Err(End::fault("a control frame of more than 125 bytes")),
+            Some(_) if length > CONTROL_BYTES_MAX => Err(End::fault("WebSocket control frame exceeds 125 bytes")),
             Some(_) => Ok(true),
             None => {
                 self.is_in_message = !is_last;
@@ -230,19 +234,21 @@ impl Decoder {
     /// Checks the first byte of a frame header.
     fn check_first(first: u8, is_in_message: bool) -> Result<(), End> {
         if first & 0x70 != 0 {
-            return Err(End::fault("a frame with reserved bits: no extension was agreed on"));
+            return Err(End::fault("WebSocket frame has reserved bits set, but no extension was negotiated"));
         }
         match Opcode::of(first) {
-            None => Err(End::fault("a frame of a kind that WebSocket does not know")),
+            None => Err(End::fault("unknown WebSocket opcode")),
             Some(Opcode::Text) => {
-                let fault = Some("a text frame: MQTT travels in binary frames [MQTT-6.0.0-1]");
+                let fault = Some("received a WebSocket text frame, but MQTT requires binary frames [MQTT-6.0.0-1]");
                 Err(End { fault, answer: Close::UNSUPPORTED_DATA })
             }
-            Some(Opcode::Binary) if is_in_message => Err(End::fault("a new message inside of a fragmented one")),
-            Some(Opcode::Continuation) if !is_in_message => {
-                Err(End::fault("a continuation of a message that has not begun"))
+            Some(Opcode::Binary) if is_in_message => {
+                Err(End::fault("expected a WebSocket continuation frame, but received a new message"))
             }
-            Some(opcode) if opcode.is_control() && first & 0x80 == 0 => Err(End::fault("a fragmented control frame")),
+            Some(Opcode::Continuation) if !is_in_message => Err(End::fault("unexpected WebSocket continuation frame")),
+            Some(opcode) if opcode.is_control() && first & 0x80 == 0 => {
+                Err(End::fault("WebSocket control frame must not be fragmented"))
+            }
             Some(_) => Ok(()),
         }
     }

@@ -6,6 +6,7 @@
 
 use std::io;
 
+use primer_diagnostic::Hint;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::timeout,
@@ -24,7 +25,10 @@ use super::WebSocket;
 use crate::{
     limits::{LINGER, WEBSOCKET_HEAD_BYTES_MAX},
     options::{ANY_PATH, WebSocketOptions},
-    transport::{linger::drain, looks_like},
+    transport::{
+        first_bytes::{PROXY_HINT, PROXY_V2},
+        linger::drain,
+    },
 };
 
 /// Headers that proxies add.
@@ -41,29 +45,44 @@ const SHOWN_CHARS_MAX: usize = 100;
 #[non_exhaustive]
 pub enum WebSocketError {
     /// The connection was lost.
-    #[error("the connection was lost during the WebSocket handshake: {0}")]
+    #[error("connection lost during WebSocket handshake: {0}")]
     Lost(#[from] io::Error),
     /// The client closed the connection before its request was complete.
-    #[error("the client closed the connection before its WebSocket request was complete")]
+    #[error("connection closed by client during WebSocket handshake")]
     Closed,
     /// The client does not use HTTP.
-    #[error("no HTTP request came, and this listener speaks WebSocket: {0}")]
-    NotHttp(&'static str),
+    #[error("expected a WebSocket upgrade request, but received {received}")]
+    NotHttp {
+        /// What the first bytes look like.
+        received: &'static str,
+        /// Suggested fix.
+        hint: &'static str,
+    },
     /// The HTTP request does not ask for a WebSocket, or is invalid.
-    #[error("a request without a WebSocket: {0}")]
+    #[error("invalid WebSocket upgrade request: {0}")]
     NotWebSocket(String),
     /// The request is too large.
-    #[error("a WebSocket request of more than {WEBSOCKET_HEAD_BYTES_MAX} bytes")]
+    #[error("WebSocket upgrade request exceeds {WEBSOCKET_HEAD_BYTES_MAX} bytes")]
     TooLarge,
     /// The requested path is not the listener's.
-    #[error("WebSocket was asked for at the path {0:?}, which is not the listener's")]
+    #[error("unknown WebSocket path {0:?}")]
     WrongPath(String),
     /// The client offers no sub-protocol of MQTT.
-    #[error("the client offers no sub-protocol of MQTT (it offers {0:?})")]
+    #[error("client did not offer an MQTT WebSocket subprotocol (got {0:?})")]
     NoSubprotocol(String),
     /// The origin of a web page is not allowed.
-    #[error("a page of {0:?} may not connect: that origin is not in the listener's list")]
+    #[error("WebSocket origin {0:?} is not allowed")]
     WrongOrigin(String),
+}
+
+impl Hint for WebSocketError {
+    fn hint(&self) -> Option<String> {
+        match self {
+            Self::NotHttp { hint, .. } => Some((*hint).to_owned()),
+            Self::WrongOrigin(_) => Some("to allow it, add it to the listener's `origins` setting".to_owned()),
+            _ => None,
+        }
+    }
 }
 
 /// HTTP response that refuses the WebSocket.
@@ -136,12 +155,13 @@ async fn read_request<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Result<Req
             return Err(WebSocketError::Closed);
         }
         if before == 0 && !head.first().is_some_and(u8::is_ascii_uppercase) {
-            let hint = match head.first() {
-                Some(0x10) => "this looks like MQTT; connect with WebSocket, or to a listener without it",
-                Some(0x16) => "this looks like TLS; connect without it (ws://), or give the listener a certificate",
-                _ => looks_like(&head).unwrap_or("the client has to connect with WebSocket"),
+            let (received, hint) = match head.first() {
+                Some(0x10) => ("plain MQTT", "connect over WebSocket, or use a TCP listener"),
+                Some(0x16) => ("a TLS handshake", "use ws://, or configure a certificate for this listener"),
+                _ if head.starts_with(PROXY_V2) => ("a PROXY protocol header", PROXY_HINT),
+                _ => ("non-HTTP data", "connect over WebSocket"),
             };
-            return Err(WebSocketError::NotHttp(hint));
+            return Err(WebSocketError::NotHttp { received, hint });
         }
         if let Some(end) = end_of_head(&head, before) {
             let rest = head.split_off(end);
@@ -162,14 +182,14 @@ fn end_of_head(head: &[u8], known: usize) -> Option<usize> {
 
 fn parse(head: &[u8], rest: &[u8]) -> Result<Request, Refusal> {
     if !rest.is_empty() {
-        let why = "bytes follow the request before it was answered";
+        let why = "unexpected data after the request headers";
         return Err(Refusal::new("400 Bad Request", why, WebSocketError::NotWebSocket(why.to_owned())));
     }
     match Request::try_parse(head) {
         Ok(Some((_, request))) => Ok(request),
-        Ok(None) => Err(malformed("the request is incomplete")),
+        Ok(None) => Err(malformed("incomplete request")),
         Err(Error::Protocol(ProtocolError::WrongHttpMethod)) => {
-            let why = "a WebSocket is asked for with GET";
+            let why = "request method must be GET";
             let error = WebSocketError::NotWebSocket(why.to_owned());
             Err(Refusal { lines: "Allow: GET\r\n", ..Refusal::new("405 Method Not Allowed", why, error) })
         }
@@ -182,7 +202,7 @@ fn malformed(why: &str) -> Refusal {
 }
 
 fn too_large() -> Refusal {
-    let body = format!("a request may have {WEBSOCKET_HEAD_BYTES_MAX} bytes");
+    let body = format!("request must not exceed {WEBSOCKET_HEAD_BYTES_MAX} bytes");
     Refusal::new("431 Request Header Fields Too Large", body, WebSocketError::TooLarge)
 }
 
@@ -190,7 +210,7 @@ fn too_large() -> Refusal {
 fn answer(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refusal> {
     let path = request.uri().path();
     if options.path != ANY_PATH && path != options.path {
-        let body = format!("There is nothing here. MQTT over WebSocket is at {}", options.path);
+        let body = format!("Not found. MQTT over WebSocket is available at {}", options.path);
         return Err(Refusal::new("404 Not Found", body, WebSocketError::WrongPath(shown(path))));
     }
     if !request.headers().contains_key(UPGRADE) {
@@ -199,7 +219,7 @@ fn answer(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refu
     check_origin(request, options)?;
     let mut response = create_response(request).map_err(|error| match error {
         Error::Protocol(ProtocolError::MissingSecWebSocketVersionHeader) => {
-            let why = "the version of WebSocket here is 13";
+            let why = "WebSocket version must be 13";
             let error = WebSocketError::NotWebSocket(why.to_owned());
             Refusal { lines: "Sec-WebSocket-Version: 13\r\n", ..Refusal::new("426 Upgrade Required", why, error) }
         }
@@ -216,10 +236,10 @@ fn answer(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refu
 fn for_people(options: &WebSocketOptions) -> Refusal {
     let path = if options.path == ANY_PATH { "any path" } else { &format!("path {}", options.path) };
     let body = format!(
-        "This is the MQTT broker Primer. It takes MQTT clients over WebSocket here ({path}, sub-protocol mqtt); there \
-         is no page to see."
+        "This is the Primer MQTT broker. This port accepts MQTT over WebSocket ({path}, subprotocol mqtt) and does \
+         not serve web pages."
     );
-    let error = WebSocketError::NotWebSocket("no upgrade was asked for".to_owned());
+    let error = WebSocketError::NotWebSocket("missing Upgrade header".to_owned());
     Refusal { lines: "Upgrade: websocket\r\n", ..Refusal::new("426 Upgrade Required", body, error) }
 }
 
@@ -230,7 +250,7 @@ fn check_origin(request: &Request, options: &WebSocketOptions) -> Result<(), Ref
     for origin in request.headers().get_all(ORIGIN) {
         let origin = String::from_utf8_lossy(origin.as_bytes());
         if !options.origins.iter().any(|allowed| allowed.trim_end_matches('/').eq_ignore_ascii_case(&origin)) {
-            let body = "pages of this origin may not connect";
+            let body = "origin not allowed";
             return Err(Refusal::new("403 Forbidden", body, WebSocketError::WrongOrigin(shown(&origin))));
         }
     }
@@ -242,7 +262,7 @@ fn choose_subprotocol(request: &Request) -> Result<&'static str, Refusal> {
     let lines = request.headers().get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|line| line.to_str().ok());
     let offered: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
     SUBPROTOCOLS.into_iter().find(|name| offered.contains(name)).ok_or_else(|| {
-        let body = "the client has to offer the sub-protocol mqtt (Sec-WebSocket-Protocol: mqtt)";
+        let body = "client must offer the mqtt subprotocol (Sec-WebSocket-Protocol: mqtt)";
         Refusal::new("400 Bad Request", body, WebSocketError::NoSubprotocol(shown(&offered.join(", "))))
     })
 }

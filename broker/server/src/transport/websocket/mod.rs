@@ -159,7 +159,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocket<S> {
         let this = self.get_mut();
         ready!(this.poll_send(cx))?;
         if this.has_closed {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "the WebSocket has been closed")));
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "WebSocket is closed")));
         }
         let payload = bytes.get(..WEBSOCKET_FRAME_BYTES_MAX).unwrap_or(bytes);
         if payload.is_empty() {

@@ -3,6 +3,7 @@
 use std::{fs::File, io, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
+use primer_diagnostic::Diagnostic;
 use primer_dump::{ScannedMessage, ScannedPlace};
 use primer_mapping::{
     Content, Msg, Origin,
@@ -21,7 +22,7 @@ pub(super) fn feed(
     } else {
         File::open(file).and_then(primer_dump::unpack)
     };
-    let input = opened.with_context(|| format!("the dump {name}"))?;
+    let input = opened.with_context(|| format!("failed to open dump {name}"))?;
     let mut failed = None;
     let mut last_unix_ms = 0;
     let mut is_found = false;
@@ -38,10 +39,13 @@ pub(super) fn feed(
     if let Some(error) = failed {
         return Err(error);
     }
-    read.with_context(|| name.clone())?;
+    read.with_context(|| format!("failed to read dump {name}"))?;
     match queue {
         Some(queue) if !is_found => {
-            bail!("{name} has no message in a queue {queue:?} (`primer queue ls` lists the names)")
+            bail!(
+                Diagnostic::new(format!("dump {name} contains no messages for queue {queue:?}"))
+                    .with_hint("check the queue name with `primer queue ls`")
+            )
         }
         _ => Ok(()),
     }
@@ -75,7 +79,7 @@ fn in_queue(message: &ScannedMessage<'_>, place: &ScannedPlace) -> anyhow::Resul
         None => None,
         Some((queue, reason, deliveries)) => {
             let known = record::REASONS.iter().find(|known| *known == reason);
-            let Some(known) = known else { bail!("a dead letter has the unknown reason {reason:?}") };
+            let Some(known) = known else { bail!("unknown dead-letter reason {reason:?}") };
             Some((Arc::from(&**queue), *known, *deliveries))
         }
     };

@@ -1,6 +1,7 @@
 //! Source of messages for a dry run: the last messages of each rule in a broker, for the rule with the same identifier.
 
 use anyhow::{Context, bail};
+use primer_diagnostic::Diagnostic;
 use primer_mapping::{
     Ruleset,
     commands::{GetHistory, ListRules},
@@ -24,20 +25,21 @@ pub(super) fn feed(
     for rule in set.rules().iter().filter(|rule| only.is_none_or(|only| only == rule.id())) {
         let id = rule.id();
         if !is_known(id) {
-            eprintln!("primer: the broker has no rule {id:?}, and so no messages for it: try --live or --stdin");
+            let warning = Diagnostic::new(format!("rule {id:?} not found on the broker; skipping it"));
+            crate::report::warning(warning.with_hint("use `--live` or `--stdin` to test a new rule"));
             continue;
         }
         is_asked = true;
         let history = control.call(&GetHistory { rule: id.to_owned(), last: Some(usize::try_from(last)?) })?;
         for (number, value) in (1..).zip(&history.messages) {
             let message = record::from_json(value);
-            let message = message.with_context(|| format!("message {number} of the broker's rule {id:?}"))?;
+            let message = message.with_context(|| format!("invalid message {number} in the history of rule {id:?}"))?;
             take(Given { message, to: To::Rule(id) })?;
         }
     }
     control.end()?;
     if !is_asked {
-        bail!("the broker has none of these rules: `primer rule ls` lists its rules");
+        bail!(Diagnostic::new("none of these rules exist on the broker").with_hint("list rules with `primer rule ls`"));
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::bail;
 use primer_core::properties::{Property, put};
+use primer_diagnostic::Diagnostic;
 use primer_mapping::{
     Content, Msg, Origin, Ruleset, Source,
     dry_run::{Given, To},
@@ -42,15 +43,14 @@ pub(super) fn feed(
     for rule in set.rules().iter().filter(|rule| only.is_none_or(|only| only == rule.id())) {
         match rule.source() {
             Source::Topics(own) => filters.extend(own.iter().cloned()),
-            Source::Queue(queue) => eprintln!(
-                "primer: rule {:?} is on the queue {queue:?}, from which --live would take messages: \
-                 try --last or --dump",
-                rule.id()
-            ),
+            Source::Queue(queue) => {
+                let warning = format!("skipping rule {:?}: `--live` cannot read from queue {queue:?}", rule.id());
+                crate::report::warning(Diagnostic::new(warning).with_hint("use `--last` or `--dump` instead"));
+            }
         }
     }
     if filters.is_empty() {
-        bail!("none of these rules is on a topic, and --live supports only topics");
+        bail!("`--live` requires at least one rule with a topic filter as its source");
     }
     let mut client = Client::connect(target, None)?;
     for filter in &filters {

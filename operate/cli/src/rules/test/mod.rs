@@ -19,6 +19,7 @@ use std::{
 
 use anyhow::bail;
 use clap::{ArgGroup, Args};
+use primer_diagnostic::Diagnostic;
 use primer_mapping::{
     Host, Lookups, Ruleset,
     dry_run::{DryRun, Given},
@@ -37,29 +38,29 @@ use crate::{
 #[command(disable_help_flag = true)]
 #[command(group(ArgGroup::new("source").required(true)))]
 pub(crate) struct Test {
-    /// Scripts, or directories, which stand for all their files that end in .rhai.
+    /// Script files, or directories of .rhai files.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Use the last N messages of the broker's rules with the same identifiers.
+    /// Replay the last N messages received by the running rules with the same IDs.
     #[arg(long, value_name = "N", group = "source", help_heading = "Messages",
         value_parser = clap::value_parser!(u64).range(1..))]
     last: Option<u64>,
-    /// Use the queued and retained messages of a dump by `primer backup --data`; standard input if it is `-`.
+    /// Replay the queued and retained messages in a dump from `primer backup --data`. Use `-` for standard input.
     #[arg(long, value_name = "DUMP", group = "source", help_heading = "Messages")]
     dump: Option<PathBuf>,
-    /// Use only messages of this queue in the dump.
+    /// Only replay messages from this queue in the dump.
     #[arg(long, value_name = "NAME", requires = "dump", help_heading = "Messages")]
     queue: Option<String>,
-    /// Use one message for each line of standard input: {"topic":"a/b","payload":...}.
+    /// Read messages from standard input, one JSON object per line: {"topic":"a/b","payload":...}.
     #[arg(long, group = "source", help_heading = "Messages")]
     stdin: bool,
-    /// Use the lines of standard input as payloads, published to this topic.
+    /// Treat each line of standard input as a raw payload published to this topic.
     #[arg(long, value_name = "TOPIC", requires = "stdin", help_heading = "Messages")]
     topic: Option<String>,
-    /// Use the messages published at the broker from now on, for this time: seconds, or 5m.
+    /// Subscribe to live messages on the broker for this long (such as 30s or 5m).
     #[arg(long, value_name = "TIME", group = "source", value_parser = units::time, help_heading = "Messages")]
     live: Option<Duration>,
-    /// Simulate that this time passes after the last message, for rules that wait for silence: seconds, or 15m.
+    /// Advance the clock by this much after the last message (such as 15m), to trigger silence rules and timers.
     #[arg(long, value_name = "TIME", value_parser = units::time)]
     then: Option<Duration>,
     /// Run only this rule.
@@ -74,7 +75,7 @@ pub(crate) struct Test {
     /// Show the variables at the end of each call, and the output of `print`.
     #[arg(long)]
     trace: bool,
-    /// Directory of lookup tables; the directory of the first FILE if not given.
+    /// Directory of lookup tables. Defaults to the directory of the first FILE.
     #[arg(long, value_name = "DIR")]
     tables: Option<PathBuf>,
     #[command(flatten)]
@@ -88,18 +89,21 @@ pub(super) fn run(test: &Test) -> anyhow::Result<ExitCode> {
         Ok(set) => set,
         Err(wrong) => {
             eprintln!("{wrong}\n");
-            bail!("{}: no rule was run", check::sum(&wrong));
+            bail!("{}; no rules were run", check::sum(&wrong));
         }
     };
     check::warn(&set);
     if set.rules().is_empty() {
-        bail!("there is no rule in these files");
+        bail!("no rules are defined in the given files");
     }
     if let Some(id) = &test.rule
         && set.rule(id).is_none()
     {
         let known: Vec<&str> = set.rules().iter().map(|rule| rule.id()).collect();
-        bail!("--rule: there is no rule {id:?}; there are {}", known.join(", "));
+        bail!(
+            Diagnostic::new(format!("rule {id:?} not found"))
+                .with_hint(format!("available rules: {}", known.join(", ")))
+        );
     }
     let shown = if test.all { u64::MAX } else { test.cases };
     let mut cases = Cases::new(shown, test.all, test.target.json);
@@ -121,7 +125,7 @@ pub(super) fn run(test: &Test) -> anyhow::Result<ExitCode> {
     let (calls, failures) =
         run.stats().fold((0, 0), |(calls, failures), (_, stats)| (calls + stats.calls, failures + stats.failed()));
     if calls == 0 {
-        eprintln!("primer: no message came that matches one of these rules");
+        crate::report::warning("no messages matched any rule");
         return Ok(ExitCode::FAILURE);
     }
     Ok(if failures == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -152,14 +156,17 @@ fn tables(test: &Test) -> anyhow::Result<Lookups> {
     let mut wrong = Vec::new();
     for reload in lookups.reload_if_changed() {
         if let Err(error) = reload.result {
-            wrong.push(format!("the table {}: {error}", reload.file.display()));
+            wrong.push(
+                Diagnostic::from(error).context(format!("failed to load lookup table {}", reload.file.display())),
+            );
         }
     }
     if test.tables.is_some() && !wrong.is_empty() {
-        bail!("{}", wrong.join("; "));
+        let message = Vec::from_iter(wrong.iter().map(|error| error.message.as_str())).join("; ");
+        bail!(Diagnostic { message, hint: wrong.into_iter().find_map(|error| error.hint) });
     }
     // The directory of the scripts may also contain other files, which are not tables.
-    wrong.iter().for_each(|wrong| eprintln!("primer: {wrong}; rules cannot use this table"));
+    wrong.into_iter().for_each(crate::report::warning);
     Ok(lookups)
 }
 

@@ -37,11 +37,7 @@ pub(super) fn people(rule: &Rule, stats: &DryRunStats) -> String {
         let reason = reason.replace('_', " ");
         line(
             "failed",
-            &format!(
-                "{} {reason}; the first: {}",
-                units::count(*count),
-                plain(&format!("{first} (a message of {topic})"))
-            ),
+            &format!("{} {reason}; first: {}", units::count(*count), plain(&format!("{first} (topic {topic})"))),
         );
     }
     for field in rule.missing_fields() {
@@ -55,7 +51,7 @@ pub(super) fn people(rule: &Rule, stats: &DryRunStats) -> String {
     }
     let more = destinations.iter().skip(DESTINATIONS_SHOWN).map(|(_, count)| **count).sum::<u64>();
     if more + stats.destinations_left_out > 0 {
-        line("", &format!("{} to others", units::count(more + stats.destinations_left_out)));
+        line("", &format!("{} to other destinations", units::count(more + stats.destinations_left_out)));
     }
     let [mean, p99, max] = stats.micros();
     line("time", &format!("mean {}, p99 {}, max {}", micros(mean), micros(p99), micros(max)));
@@ -101,9 +97,9 @@ mod tests {
             "rule r: stage queued, on a/+, f:1\n",
             "  messages    5 seen, 4 matched, 1 changed\n",
             "  verdicts    1 drop, 2 ok\n",
-            "  failed      1 error; the first: 2:36: error: bad (a message of a/1)\n",
+            "  failed      1 error; first: 2:36: error: bad (topic a/1)\n",
             "  outputs     62\n              4 to t/0\n              2 to t/1\n",
-            "              20 to others\n",
+            "              20 to other destinations\n",
             "  time        mean ",
         ] {
             assert!(text.contains(line), "no {line:?} in {text}");

@@ -4,6 +4,7 @@ use std::io::{BufRead, Read};
 
 use anyhow::{Context, bail};
 use primer_core::topic::check_topic;
+use primer_diagnostic::Diagnostic;
 use primer_mapping::{
     Content, Msg, Origin,
     dry_run::{Given, To},
@@ -24,24 +25,25 @@ pub(super) fn feed(
     if let Some(topic) = topic
         && let Err(why) = check_topic(topic)
     {
-        bail!("--topic {topic:?} is no topic to publish to: it {why}");
+        bail!("invalid publish topic {topic:?}: {why}");
     }
     let mut line = Vec::new();
     for number in 1_u64.. {
         line.clear();
-        let read = input.take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut line).context("standard input")?;
+        let read =
+            input.take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut line).context("failed to read standard input")?;
         if read == 0 {
             break;
         }
         if read as u64 > LINE_BYTES_MAX {
-            bail!("line {number} of standard input has more than {LINE_BYTES_MAX} bytes");
+            bail!("line {number} of standard input is longer than {LINE_BYTES_MAX} bytes");
         }
         let text = line.strip_suffix(b"\n").unwrap_or(&line);
         let text = text.strip_suffix(b"\r").unwrap_or(text);
         let message = match topic {
             Some(topic) => of_payload(topic, text),
             None if text.trim_ascii().is_empty() => continue,
-            None => of_json(text).with_context(|| format!("line {number} of standard input"))?,
+            None => of_json(text).with_context(|| format!("invalid message on line {number} of standard input"))?,
         };
         take(Given { message, to: To::Publish })?;
     }
@@ -59,11 +61,8 @@ fn of_json(line: &[u8]) -> anyhow::Result<Msg> {
         Err(error) => {
             let text = error.to_string();
             let what = text.rsplit_once(" at line ").map_or(&*text, |(what, _)| what);
-            bail!(
-                "column {}: {what}; a line must be {{\"topic\":\"a/b\",\"payload\":...}}, or a payload with \
-                 --topic TOPIC",
-                error.column()
-            );
+            let hint = r#"each line must be {"topic":"a/b","payload":...}; for raw payloads, pass `--topic TOPIC`"#;
+            bail!(Diagnostic::new(format!("{what} at column {}", error.column())).with_hint(hint));
         }
     };
     if let Some(all) = value.as_object_mut() {
@@ -106,12 +105,14 @@ mod tests {
     fn what_is_wrong_is_said_with_its_line() {
         for (input, words) in [
             ("{\"topic\":\"a\",\"payload\":1}\n{", &["line 2 of standard input", "column 1", "--topic"][..]),
-            ("{\"topic\":\"a\"}", &["line 1", "payload is missing"]),
+            ("{\"topic\":\"a\"}", &["line 1", "missing field \"payload\""]),
             ("21.5", &["line 1", "a JSON object"]),
         ] {
-            let error = format!("{:#}", read(input, None).unwrap_err());
+            let error = read(input, None).unwrap_err();
+            let hint = error.downcast_ref::<Diagnostic>().and_then(|error| error.hint.as_deref());
+            let error = format!("{error:#}\n{}", hint.unwrap_or_default());
             assert!(words.iter().all(|word| error.contains(word)), "{words:?} are not in: {error}");
         }
-        assert!(read("", Some("a/+")).unwrap_err().to_string().contains("no topic to publish to"));
+        assert!(read("", Some("a/+")).unwrap_err().to_string().contains("invalid publish topic"));
     }
 }

@@ -27,7 +27,7 @@ pub enum LinkState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadFrames {
     /// The hello names another node than the transport has proven.
-    #[error("the other node uses the identifier of a third one")]
+    #[error("node ID in the peer's hello does not match its key")]
     Impostor,
     /// An operator has removed the local node.
     #[error("this node was removed from the cluster")]

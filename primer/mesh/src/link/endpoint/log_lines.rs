@@ -13,16 +13,46 @@ use crate::{
 type NodeMesh = Mesh<Common, Forwarded>;
 
 /// Line for the log.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogLine {
     /// Level of the line.
     pub severity: Severity,
-    /// Text for an operator.
-    pub text: String,
+    /// What happened. The other members are logged as fields.
+    pub message: &'static str,
+    /// Name of the node that the line is about, if known.
+    pub node: Option<String>,
+    /// ID of the node that the line is about.
+    pub node_id: Option<NodeId>,
+    /// Address of the other end.
+    pub peer: Option<String>,
+    /// Cause of a failure.
+    pub error: Option<String>,
+    /// What an operator can do.
+    pub hint: Option<String>,
+}
+
+impl LogLine {
+    /// Creates a line without fields.
+    #[must_use]
+    pub const fn new(severity: Severity, message: &'static str) -> Self {
+        Self { severity, message, node: None, node_id: None, peer: None, error: None, hint: None }
+    }
+
+    /// Sets the hint.
+    #[must_use]
+    pub fn with_hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
+    }
+
+    /// Sets the name and ID of the node that the line is about.
+    #[must_use]
+    pub fn about(self, mesh: &NodeMesh, node: NodeId) -> Self {
+        Self { node: member_name(mesh, node), node_id: Some(node), ..self }
+    }
 }
 
 /// Level of a [`LogLine`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Of interest in a search for a fault.
     Debug,
@@ -48,14 +78,14 @@ pub(super) struct LogLines {
     /// Nodes of which a copy is running.
     copies: BTreeMap<NodeId, RunningCopy>,
     /// Warnings that are not repeated.
-    warned: BTreeSet<String>,
+    warned: BTreeSet<LogLine>,
     untold: Vec<LogLine>,
 }
 
 #[derive(Debug)]
 struct Greeted {
     /// The rows of a node that has left do not tell its name any more.
-    name: String,
+    name: Option<String>,
     is_lost: bool,
 }
 
@@ -66,32 +96,37 @@ struct RunningCopy {
 }
 
 impl LogLines {
-    pub(super) fn add(&mut self, severity: Severity, text: String) {
-        self.untold.push(LogLine { severity, text });
+    pub(super) fn add(&mut self, line: LogLine) {
+        self.untold.push(line);
     }
 
-    pub(super) fn warn_once(&mut self, text: String) {
-        if self.warned.insert(text.clone()) {
-            self.add(Severity::Warning, text);
+    pub(super) fn add_once(&mut self, line: LogLine) {
+        if self.warned.insert(line.clone()) {
+            self.add(line);
         }
     }
 
     pub(super) fn handle_presence(&mut self, mesh: &NodeMesh, node: NodeId, presence: Presence) {
         match presence {
             Presence::Steady => drop(self.newcomers.insert(node)),
-            Presence::Quiet => self.add(Severity::Debug, format!("No answer from {}", name_of(mesh, node))),
+            Presence::Quiet => self.add(LogLine::new(Severity::Debug, "node is not responding").about(mesh, node)),
             Presence::Lost => {
                 self.greeted.entry(node).and_modify(|greeted| greeted.is_lost = true);
-                let name = name_of(mesh, node);
-                self.add(Severity::Warning, format!("Lost {name}: other nodes take over its sessions"));
+                self.add(
+                    LogLine::new(Severity::Warning, "node is unreachable; failing over its sessions").about(mesh, node),
+                );
             }
         }
     }
 
     pub(super) fn handle_departure(&mut self, node: NodeId) {
         self.newcomers.remove(&node);
-        let name = self.greeted.remove(&node).map_or_else(|| format!("node {node}"), |greeted| greeted.name);
-        self.add(Severity::Info, format!("Removed {name} from the cluster"));
+        let name = self.greeted.remove(&node).and_then(|greeted| greeted.name);
+        self.add(LogLine {
+            node: name,
+            node_id: Some(node),
+            ..LogLine::new(Severity::Info, "node removed from cluster")
+        });
     }
 
     pub(super) fn handle_copy(&mut self, mesh: &NodeMesh, node: NodeId, address: &str) {
@@ -99,12 +134,10 @@ impl LogLines {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let copy = RunningCopy { host: host.to_owned(), noticed_ms: mesh.next_deadline_ms() };
         if self.copies.insert(node, copy).is_none() {
-            let name = name_of(mesh, node);
-            let text = format!(
-                "Two machines run as {name}, the second one at {host}. Stop the one whose data directory is a copy, \
-                 and restart the other one if it stays alone"
-            );
-            self.add(Severity::Error, text);
+            let line = LogLine::new(Severity::Error, "duplicate node ID: a second machine is running as the same node");
+            let hint =
+                "stop the machine whose data directory is a copy, then restart the other one if it does not rejoin";
+            self.add(LogLine { peer: Some(host.to_owned()), ..line.about(mesh, node).with_hint(hint) });
         }
     }
 
@@ -121,10 +154,9 @@ impl LogLines {
         // The name of a new node arrives with its first rows.
         let named: Vec<NodeId> = self.newcomers.extract_if(.., |node| mesh.member(*node).is_some()).collect();
         for node in named {
-            let name = name_of(mesh, node);
-            let before = self.greeted.insert(node, Greeted { name: name.clone(), is_lost: false });
+            let before = self.greeted.insert(node, Greeted { name: member_name(mesh, node), is_lost: false });
             if before.is_none_or(|before| before.is_lost) {
-                self.add(Severity::Info, format!("Connected to {name}"));
+                self.add(LogLine::new(Severity::Info, "connected to peer").about(mesh, node));
             }
         }
         std::mem::take(&mut self.untold)
@@ -137,12 +169,13 @@ impl LogLines {
 
     fn check_speed(&mut self, mesh: &NodeMesh, link: &PeerInfo) {
         if link.is_slow && self.slow.insert(link.node) {
-            let name = name_of(mesh, link.node);
-            let advice = "check the link's bandwidth and MTU, and that node";
-            self.add(Severity::Warning, format!("Messages to or from {name} wait for seconds: {advice}"));
+            let line = LogLine::new(Severity::Warning, "link to node is slow; messages are delayed by several seconds");
+            self.add(
+                line.about(mesh, link.node)
+                    .with_hint("check the link's bandwidth and MTU, and the other node's health"),
+            );
         } else if !link.is_slow && self.slow.remove(&link.node) && link.presence == Presence::Steady {
-            let name = name_of(mesh, link.node);
-            self.add(Severity::Info, format!("Messages to and from {name} pass in time again"));
+            self.add(LogLine::new(Severity::Info, "link to node is no longer slow").about(mesh, link.node));
         }
     }
 
@@ -152,23 +185,26 @@ impl LogLines {
         if link.presence != Presence::Steady || !is_named || link.skew == self.skews.get(&link.node).copied() {
             return;
         }
-        let name = name_of(mesh, link.node);
         if let Some(skew) = link.skew {
             self.skews.insert(link.node, skew);
-            let side = skew.name();
-            let text = format!("The clock of {name} is more than a minute {side}: set the time on both machines");
-            self.add(Severity::Warning, text);
+            let message = match skew {
+                Skew::Ahead => "peer clock is more than a minute ahead",
+                Skew::Behind => "peer clock is more than a minute behind",
+            };
+            let line = LogLine::new(Severity::Warning, message).about(mesh, link.node);
+            self.add(line.with_hint("synchronize the clocks on both machines"));
         } else {
             self.skews.remove(&link.node);
-            self.add(Severity::Info, format!("The clock of {name} agrees with this one again"));
+            self.add(LogLine::new(Severity::Info, "peer clock is back in sync").about(mesh, link.node));
         }
     }
 }
 
 /// Returns the name of a node for people.
 pub(super) fn name_of(mesh: &NodeMesh, node: NodeId) -> String {
-    match mesh.member(node).and_then(Common::as_member).filter(|member| !member.name.is_empty()) {
-        Some(member) => format!("node {} ({node})", member.name),
-        None => format!("node {node}"),
-    }
+    member_name(mesh, node).map_or_else(|| format!("node {node}"), |name| format!("node {name} ({node})"))
+}
+
+fn member_name(mesh: &NodeMesh, node: NodeId) -> Option<String> {
+    mesh.member(node).and_then(Common::as_member).map(|member| member.name.clone()).filter(|name| !name.is_empty())
 }

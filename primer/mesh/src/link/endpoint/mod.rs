@@ -505,9 +505,9 @@ impl<W: Clone> Endpoint<W> {
         let lost = self.mesh.peers().filter(|(_, presence)| *presence == Presence::Lost).map(|(node, _)| node);
         let predecessors: Vec<NodeId> = lost.filter(|node| self.member(*node).is_some_and(is_same_machine)).collect();
         for &node in &predecessors {
-            let lost = self.name_of(node);
-            let text = format!("Removed the lost {lost} from the cluster: this node has the same name and address");
-            self.remarks.add(Severity::Info, text);
+            let line =
+                LogLine::new(Severity::Info, "removed unreachable node with the same name and address as this node");
+            self.remarks.add(line.about(&self.mesh, node));
             self.mesh.forget(now_ms, node);
         }
         predecessors
@@ -520,8 +520,8 @@ impl<W: Clone> Endpoint<W> {
     }
 
     /// Remarks on a trouble that recurs with each connection, the first time only.
-    pub fn warn_once(&mut self, text: String) {
-        self.remarks.warn_once(text);
+    pub fn warn_once(&mut self, line: LogLine) {
+        self.remarks.add_once(line);
     }
 
     /// Returns all nodes of the cluster, this one first.

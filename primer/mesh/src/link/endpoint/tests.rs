@@ -31,7 +31,7 @@ struct Side {
     decoder: Decoder,
     arrived: Vec<Arrived>,
     changes: Vec<u64>,
-    log: Vec<String>,
+    log: Vec<LogLine>,
 }
 
 impl Side {
@@ -48,7 +48,7 @@ impl Side {
         let todo = self.endpoint.poll(0, NOBODY);
         self.arrived.extend(todo.arrived);
         self.changes.extend(todo.change);
-        self.log.extend(todo.remarks.into_iter().map(|remark| remark.text));
+        self.log.extend(todo.remarks);
     }
 
     fn send_to(&mut self, other: &mut Self) {
@@ -113,8 +113,11 @@ fn the_wait_for_a_silent_node_is_given_up_once_and_the_log_names_the_node() {
         a.endpoint.handle_tick(now_ms);
     }
     assert_eq!(a.ended(), [None]);
-    assert_eq!(a.log.iter().filter(|line| line.starts_with("Connected to node n2")).count(), 1);
-    assert_eq!(a.log.iter().filter(|line| line.starts_with("Lost node n2")).count(), 1);
+    let count = |message: &str| {
+        a.log.iter().filter(|line| line.message.starts_with(message) && line.node.as_deref() == Some("n2")).count()
+    };
+    assert_eq!(count("connected to peer"), 1);
+    assert_eq!(count("node is unreachable"), 1);
 }
 
 #[test]

@@ -31,16 +31,16 @@ pub trait Content: Sized {
 #[non_exhaustive]
 pub enum WireError {
     /// The connection does not begin with the name of the protocol.
-    #[error("the other end is not a Primer node")]
+    #[error("peer is not a Primer node")]
     Foreign,
     /// The other node uses an incompatible version of the protocol.
-    #[error("the other node has version {0} of the cluster protocol, this node {VERSION}: update the older node")]
+    #[error("incompatible cluster protocol version {0} (this node uses version {VERSION})")]
     Version(u8),
     /// A frame is longer than [`FRAME_BYTES_MAX`](crate::limits::FRAME_BYTES_MAX).
-    #[error("a frame is longer than {} MiB", crate::limits::FRAME_BYTES_MAX >> 20)]
+    #[error("frame exceeds {} MiB", crate::limits::FRAME_BYTES_MAX >> 20)]
     TooLong,
     /// The bytes of a frame are invalid.
-    #[error("a frame of the kind {0} is damaged")]
+    #[error("malformed frame of type {0}")]
     Damaged(u8),
 }
 

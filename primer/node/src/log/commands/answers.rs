@@ -12,9 +12,9 @@ use crate::{
 /// Page of logs.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LogList {
-    /// Logs in the order of their names.
+    /// Logs, sorted by name.
     pub logs: Vec<LogInfo>,
-    /// `after` of the next page, if there is one.
+    /// Value to pass as `after` to get the next page, if there is one.
     pub next: Option<String>,
 }
 
@@ -23,7 +23,7 @@ pub struct LogList {
 pub struct DeletedLog {
     /// Name of the log.
     pub name: String,
-    /// Number of records that the log had.
+    /// Number of records deleted.
     pub messages: u64,
 }
 
@@ -36,68 +36,68 @@ pub struct AppendedRecords {
     pub offsets: Vec<Option<u64>>,
 }
 
-/// Page of records.
+/// A page of records.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LogRecords {
     /// Name of the log.
     pub name: String,
-    /// Records in the order of the log.
+    /// Records, in log order.
     pub records: Vec<LogRecord>,
-    /// Offset for the next page. There is none once it has reached `end`. With a filter, earlier pages can be empty.
+    /// Offset of the next page. Paging ends when this reaches `end`. With a filter, earlier pages may be empty.
     pub next: u64,
     /// Offset of the end of the range.
     pub end: u64,
-    /// Start of the time range in milliseconds since 1970, if there is one. Pass it on with the next page.
+    /// Start of the time range, if any, in Unix milliseconds. Include it in the request for the next page.
     pub since_unix_ms: Option<u64>,
-    /// Exclusive end of the time range in milliseconds since 1970, if there is one. Pass it on with the next page.
+    /// Exclusive end of the time range, if any, in Unix milliseconds. Include it in the request for the next page.
     pub until_unix_ms: Option<u64>,
-    /// Number of records in a gap that the page has crossed.
+    /// Number of records skipped because they are no longer available.
     pub skipped: Option<u64>,
-    /// Number of records that the caller may not read.
+    /// Number of records omitted because the caller is not authorized to read them.
     pub hidden: u64,
-    /// True if records wait in the outbox.
+    /// Whether any records are waiting in the outbox.
     pub has_provisional: bool,
-    /// Place among these records for the next page, if the request has one.
+    /// Outbox cursor for the next page, if the request set `provisional`.
     pub provisional: Option<String>,
 }
 
-/// Page of the last records of topics.
+/// A page with the latest record of each topic.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LastRecords {
     /// Name of the log.
     pub name: String,
-    /// Records in the order of their topics.
+    /// Records, sorted by topic.
     pub records: Vec<LogRecord>,
-    /// Topic behind which the next page begins.
+    /// Value to pass as `after` to get the next page.
     pub after: Option<String>,
-    /// True if there is no next page. The first search in a large log gives empty pages for a while.
+    /// Whether this is the last page. The first query on a large log may return several empty pages.
     pub is_complete: bool,
-    /// Number of records that the caller may not read.
+    /// Number of records omitted because the caller is not authorized to read them.
     pub hidden: u64,
 }
 
-/// Record of a log.
+/// A log record.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LogRecord {
-    /// Offset; null while the record waits in the outbox.
+    /// Offset in the log, or null while the record is in the outbox.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub offset: Option<u64>,
-    /// Time of the append.
+    /// When the record was appended, in Unix milliseconds.
     pub time_unix_ms: u64,
-    /// Topic.
+    /// Topic that the message was published to.
     pub topic: String,
-    /// Client identifier of the publisher.
+    /// Client ID of the publisher.
     pub publisher: Option<String>,
-    /// User properties, each with its name and its value.
+    /// User properties, as name-value pairs.
     pub headers: Vec<[String; 2]>,
-    /// Length of the whole payload.
+    /// Size of the full payload in bytes.
     pub bytes: u64,
-    /// Beginning of the payload, in base64.
+    /// Base64-encoded payload, possibly truncated.
     pub payload: String,
-    /// The same bytes, if they are text in UTF-8.
+    /// The payload as a string, if it is UTF-8 text.
     pub text: Option<String>,
 }
 

@@ -40,7 +40,7 @@ type Outcome<T> = Result<T, CommandError>;
 
 impl From<LogError> for CommandError {
     fn from(error: LogError) -> Self {
-        let message = error.to_string();
+        let message = primer_diagnostic::Diagnostic::from(error.clone());
         match error {
             LogError::Unknown(_) | LogError::UnknownGroup(_) | LogError::Refused(Refused::NoSuchLog) => {
                 Self::not_found(message)
@@ -127,7 +127,9 @@ async fn remove_group(host: Handle<LogHost>, RemoveGroup { name, group, topic }:
 
 async fn force_close(host: Handle<LogHost>, ForceClose { name, accept_loss }: ForceClose) -> Outcome<LogInfo> {
     if !accept_loss {
-        return Err("records may be lost: say so with `accept_loss`".into());
+        return Err(
+            CommandError::invalid("force-closing a log may lose records").with_hint("set `accept_loss` to confirm")
+        );
     }
     host.log(&name)?.force_close().await?;
     info(&host, &name).await
@@ -145,15 +147,16 @@ async fn append(host: Handle<LogHost>, request: AppendRecords) -> Outcome<Append
     let AppendRecords { name, payloads, topic, producer, sequence, epoch } = request;
     let log = host.log(&name)?;
     if producer.is_some() != sequence.is_some() {
-        return Err("`producer` and `sequence` belong together".into());
+        return Err("`producer` and `sequence` must be specified together".into());
     }
     let first = sequence.unwrap_or(0);
     if first > SEQUENCE_MAX {
-        return Err(format!("`sequence` is to be 0 to {SEQUENCE_MAX}, and is {first}").into());
+        return Err(format!("`sequence` must be between 0 and {SEQUENCE_MAX}, got {first}").into());
     }
     let mut messages = Vec::new();
     for (sequence, payload) in (first..).zip(payloads) {
-        let message = Message::new(STANDARD.decode(payload).map_err(|why| format!("a payload is not base64: {why}"))?);
+        let message =
+            Message::new(STANDARD.decode(payload).map_err(|why| format!("payload is not valid base64: {why}"))?);
         let message = producer.iter().fold(message, |message, producer| {
             message.header("primer-producer", producer).header("primer-seq", &sequence.to_string())
         });
@@ -179,7 +182,7 @@ struct Shown {
 }
 
 impl Shown {
-    fn new(records_max: Option<usize>, payload_max: Option<usize>, context: CommandContext) -> Result<Self, String> {
+    fn new(records_max: Option<usize>, payload_max: Option<usize>, context: CommandContext) -> Outcome<Self> {
         Ok(Self {
             page: PageBuilder::new(context.room),
             hidden: 0,
@@ -274,10 +277,12 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandConte
 
 fn check_selection(times: Option<(u64, u64)>, has_last_and_topic: bool) -> Outcome<()> {
     if times.is_some_and(|(since, until)| since >= until) {
-        return Err("empty time range: `from` must be before `to`, and a date means the start of that day".into());
+        return Err(CommandError::invalid("empty time range: `from` must be before `to`")
+            .with_hint("a date without a time means the start of that day"));
     }
     if has_last_and_topic {
-        return Err("`last` and `topic` do not go together: give `from` an age, such as 1h".into());
+        return Err(CommandError::invalid("`last` cannot be combined with `topic`")
+            .with_hint("set `from` to an age instead, such as 1h"));
     }
     Ok(())
 }

@@ -25,34 +25,34 @@ crate::commands! {
     Changes "forceClose": ForceClose => LogInfo;
 }
 
-/// Position in a log: a [`Start`] as a request spells it.
+/// A position in a log: the request form of [`Start`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, expecting = "expected \"earliest\", \"latest\", an offset, a time or an age")]
+#[serde(untagged, expecting = "expected \"earliest\", \"latest\", an offset, a timestamp or an age")]
 pub enum LogPosition {
     /// Offset of a record.
     Offset(u64),
-    /// `earliest`, `latest`, an offset, a time as in RFC 3339, or an age such as `1h`.
+    /// `earliest`, `latest`, an offset, an RFC 3339 timestamp, or an age such as `1h`.
     Text(String),
 }
 
 impl LogPosition {
-    pub(super) fn start(&self, field: &str) -> Result<Start, String> {
+    pub(super) fn start(&self, field: &str) -> Result<Start, primer_diagnostic::Diagnostic> {
         match self {
             Self::Offset(offset) => Ok(Start::Offset(*offset)),
-            Self::Text(text) => text.parse().map_err(|why| format!("`{field}` is {text:?}: {why}")),
+            Self::Text(text) => text.parse().map_err(|why| format!("invalid `{field}` value {text:?}: {why}").into()),
         }
     }
 }
 
-/// Lists the logs by name.
+/// Lists logs, sorted by name.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListLogs {
-    /// `next` of the page before.
+    /// Pagination cursor: the `next` value from the previous page.
     pub after: Option<String>,
 }
 
-/// Returns a log.
+/// Returns a log's definition and statistics.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GetLog {
@@ -67,7 +67,7 @@ pub struct GetLog {
 pub struct CreateLog {
     /// Name of the log.
     pub name: String,
-    /// Fields as in the guide "Logs".
+    /// Log settings, as described in the "Logs" guide.
     pub definition: Option<DefinitionChanges>,
 }
 
@@ -77,12 +77,12 @@ pub struct CreateLog {
 pub struct UpdateLog {
     /// Name of the log.
     pub name: String,
-    /// Fields that change.
+    /// Settings to change.
     #[serde(default)]
     pub definition: DefinitionChanges,
 }
 
-/// Deletes a log with all records.
+/// Deletes a log and all of its records.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteLog {
@@ -96,15 +96,15 @@ pub struct DeleteLog {
 pub struct AppendRecords {
     /// Name of the log.
     pub name: String,
-    /// Payloads in base64.
+    /// Base64-encoded payloads.
     pub payloads: Vec<String>,
-    /// Topic that readers see: `$log/NAME` by default.
+    /// Topic of the records. Defaults to `$log/NAME`.
     pub topic: Option<String>,
-    /// Name under which repeated records are stored once.
+    /// Producer name, used with `sequence` for deduplication.
     pub producer: Option<String>,
-    /// Number of the producer's first record.
+    /// Sequence number of the first record in this request.
     pub sequence: Option<u64>,
-    /// Any text that is new whenever the producer counts from the start again.
+    /// Arbitrary string that must change whenever the producer restarts its sequence numbers.
     pub epoch: Option<String>,
 }
 
@@ -116,29 +116,30 @@ pub struct ReadRecords {
     pub name: String,
     /// Topic filter.
     pub topic: Option<String>,
-    /// First record: the earliest by default.
+    /// Start of the range. Defaults to the earliest record.
     pub from: Option<LogPosition>,
-    /// End of the range: the end of the log by default.
+    /// End of the range. Defaults to the end of the log.
     pub to: Option<LogPosition>,
     /// `since_unix_ms` of the previous page, which keeps a time range in effect when `from` is an offset.
     pub since_unix_ms: Option<u64>,
     /// `until_unix_ms` of the previous page, which keeps a time range in effect when `to` is an offset.
     pub until_unix_ms: Option<u64>,
-    /// Number of records, 1 to 1,000: 20 by default.
+    /// Maximum number of records, from 1 to 1,000. Defaults to 20.
     pub max: Option<usize>,
-    /// Bytes at which payloads are cut.
+    /// Truncate payloads to this many bytes.
     pub payload_max: Option<usize>,
-    /// True to wait for new records, unless `to` ends the range.
+    /// Wait for new records. Ignored if `to` is set.
     #[serde(default)]
     pub wait: bool,
-    /// True for the last page of the range.
+    /// Return the last page of the range instead of the first.
     #[serde(default)]
     pub last: bool,
-    /// `earliest`, `latest`, or `provisional` of the page before: the records of the outbox follow the end of the log.
+    /// Also return records that are still in the outbox, after the end of the log. Must be `earliest`, `latest`, or the
+    /// `provisional` value from the previous page.
     pub provisional: Option<String>,
 }
 
-/// Returns a page of the last records of topics, in the order of the topics.
+/// Returns a page with the latest record of each topic, sorted by topic.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReadLastRecords {
@@ -146,11 +147,11 @@ pub struct ReadLastRecords {
     pub name: String,
     /// Topic filter.
     pub topic: Option<String>,
-    /// `after` of the page before.
+    /// Pagination cursor: the `after` value from the previous page.
     pub after: Option<String>,
-    /// Number of records, 1 to 1,000: 20 by default.
+    /// Maximum number of records, from 1 to 1,000. Defaults to 20.
     pub max: Option<usize>,
-    /// Bytes at which payloads are cut.
+    /// Truncate payloads to this many bytes.
     pub payload_max: Option<usize>,
 }
 
@@ -172,19 +173,19 @@ pub struct ResetGroup {
     pub name: String,
     /// Name of the group.
     pub group: String,
-    /// Topic filter of the group, if it has one.
+    /// The group's topic filter, if any.
     pub topic: Option<String>,
-    /// Next record of the group.
+    /// Position of the next record to deliver to the group.
     pub to: LogPosition,
-    /// True if the group gets the records of each key one after another from now on.
+    /// From now on, deliver records with the same key in order.
     #[serde(default)]
     pub by_key: bool,
-    /// True if the group gets each record at most once from now on.
+    /// From now on, use at-most-once delivery.
     #[serde(default)]
     pub at_most_once: bool,
 }
 
-/// Removes a group with its position.
+/// Removes a consumer group and its position.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveGroup {
@@ -192,17 +193,17 @@ pub struct RemoveGroup {
     pub name: String,
     /// Name of the group.
     pub group: String,
-    /// Topic filter of the group, if it has one.
+    /// The group's topic filter, if any.
     pub topic: Option<String>,
 }
 
-/// Continues a log whose replicas are all gone for good.
+/// Forces a log to resume after all of its replicas have been permanently lost.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ForceClose {
     /// Name of the log.
     pub name: String,
-    /// Consent to the loss of the records that only the missing replicas have. Must be true.
+    /// Confirms that records stored only on the missing replicas will be lost. Must be true.
     #[serde(default)]
     pub accept_loss: bool,
 }

@@ -68,7 +68,7 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Pause between two looks for a new leader.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
-/// A message queue of a node. Cheap to clone; all clones refer to the same queue.
+/// A handle to a message queue. Cheap to clone; all clones refer to the same queue.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -76,7 +76,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(100);
 /// let jobs = node.queue("jobs")?;
 /// let mut worker = jobs.consume(10)?;
 /// jobs.push("print 7 pages").await?;
-/// let job = worker.next().await.expect("the node runs");
+/// let job = worker.next().await.expect("node is running");
 /// assert_eq!(job.text(), Some("print 7 pages"));
 /// job.ack()?;
 /// # node.shutdown(std::time::Duration::from_secs(1)).await; Ok(()) }
@@ -87,7 +87,7 @@ pub struct Queue {
     shared_queue: Arc<SharedQueue>,
 }
 
-/// State and statistics of a queue.
+/// The status and statistics of a queue.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -103,36 +103,36 @@ pub struct Queue {
 pub struct QueueInfo {
     /// Name of the queue.
     pub name: Arc<str>,
-    /// Settings of the queue.
+    /// Configuration of the queue.
     pub definition: Arc<Definition>,
-    /// Number of messages, including leased ones. A node that is no holder learns of changes within 0.1 seconds.
+    /// Number of messages, including leased ones. On a node that does not hold the queue, this may lag by up to 100 ms.
     pub messages: usize,
-    /// Number of the messages that take room at this node.
+    /// Number of messages stored on this node.
     pub messages_here: usize,
-    /// Bytes of the messages, including those that are only on the disk.
+    /// Total size of the messages in bytes, including those that are only on disk.
     pub bytes: u64,
-    /// True while deliveries are paused.
+    /// Whether delivery is paused.
     pub is_paused: bool,
-    /// True if the messages survive the process.
+    /// Whether the messages survive a restart.
     pub is_kept: bool,
-    /// Counters of messages by outcome, since the process started.
+    /// Message counters by outcome, since the process started.
     pub counts: Counts,
-    /// True if this node has dropped messages of the queue for lack of room within the last minute.
+    /// Whether this node dropped messages from the queue in the last minute because it ran out of space.
     pub has_trimmed: bool,
-    /// Description of the last trim at this node, which names the limit and the user who lost the most.
+    /// Description of the last trim on this node, including the limit reached and the user who lost the most messages.
     pub last_trim: Option<String>,
-    /// Ordering key whose first message keeps failing while 1,000 or more wait behind it, or while its group
-    /// has no memory for more busy keys.
+    /// An ordering key whose first message keeps failing, while either 1,000 or more messages are waiting behind it or
+    /// its group has no memory left to track more active keys.
     pub blocked_key: Option<String>,
-    /// Publishing time of the oldest message; `None` if the queue is empty or this message is only on the disk.
+    /// When the oldest message was published. `None` if the queue is empty or that message is only on disk.
     pub oldest: Option<SystemTime>,
-    /// Groups of the queue.
+    /// The queue's consumer groups.
     pub groups: Vec<GroupInfo>,
-    /// Node of the cluster that dispatches the messages; `None` without a cluster, and for a local queue.
+    /// The cluster node that dispatches the queue's messages. `None` for a local queue or outside a cluster.
     pub leader: Option<NodeId>,
-    /// True if this node holds all messages. Any other node of a cluster keeps only those that were published at it.
+    /// Whether this node holds all of the queue's messages. Other nodes keep only the messages published through them.
     pub is_holder: bool,
-    /// Other holders, as far as they have all messages of this node.
+    /// The other holders that are up to date with this node's messages.
     pub followers: Vec<NodeId>,
 }
 
@@ -147,17 +147,17 @@ impl Queue {
         &self.shared_queue.name
     }
 
-    /// Returns the settings of the queue.
+    /// Returns the queue's definition.
     #[must_use]
     pub fn definition(&self) -> Arc<Definition> {
         self.shared_queue.definition()
     }
 
-    /// Replaces the settings of the queue. Messages, groups and consumers stay as they are.
+    /// Replaces the queue's definition. Messages, groups and consumers are not affected.
     ///
     /// # Errors
-    /// Fails if the definition is invalid, the queue was deleted or is one of the node's own, such as `$delayed`, or a
-    /// replicated queue with messages would become local.
+    /// Returns an error if the definition is invalid, the queue was deleted or is a system queue such as `$delayed`, or
+    /// the change would make a non-empty replicated queue local.
     pub fn redefine(&self, definition: Definition) -> Result<(), QueueError> {
         if name::is_internal(self.name()) {
             return Err(QueueError::Name { name: self.name().to_owned(), why: name::NameError::Reserved });
@@ -168,7 +168,7 @@ impl Queue {
         if definition.local && has_copies {
             let why = DefinitionError {
                 field: "local",
-                why: "each node would deliver its copies: empty the queue first".to_owned(),
+                why: "a replicated queue must be empty before it can be made local".to_owned(),
             };
             return Err(QueueError::Definition { name: self.name().to_owned(), why });
         }
@@ -177,7 +177,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Returns the state and statistics of the queue.
+    /// Returns the queue's status and statistics.
     #[must_use]
     pub fn info(&self) -> QueueInfo {
         let state = self.shared_queue.state.lock();
@@ -208,40 +208,42 @@ impl Queue {
         }
     }
 
-    /// Returns the group with this name. A missing group is created with the options in the queue's definition, and
-    /// receives all messages that are in the queue.
+    /// Returns the named consumer group. If it does not exist, it is created with the options from the queue's
+    /// definition and receives all messages already in the queue.
     ///
     /// # Errors
-    /// Fails if the name is invalid or the queue has too many groups.
+    /// Returns an error if the name is invalid or the queue has reached its group limit.
     pub fn group(&self, name: &str) -> Result<Group, QueueError> {
         Group::open(&self.node.parts.queues, &self.shared_queue, name, None, false, TenantId::NOBODY)
     }
 
-    /// Returns the group with this name, like [`group`](Self::group), but creates a missing group with these options.
-    /// With `from_now`, the new group receives only messages pushed from now on; if the queue has no other group, the
-    /// messages already in the queue are removed. An existing group does not change.
+    /// Like [`group`](Self::group), but uses the given options if the group has to be created. An existing group is not
+    /// changed.
+    ///
+    /// If `from_now` is `true`, a new group receives only messages pushed from now on. In that case, messages already
+    /// in the queue are removed if there is no other group.
     ///
     /// # Errors
-    /// Fails if the name is invalid or the queue has too many groups.
+    /// Returns an error if the name is invalid or the queue has reached its group limit.
     pub fn group_with(&self, name: &str, options: GroupOptions, from_now: bool) -> Result<Group, QueueError> {
         Group::open(&self.node.parts.queues, &self.shared_queue, name, Some(options), from_now, TenantId::NOBODY)
     }
 
-    /// Adds a consumer to the default group, with at most `prefetch` messages at a time.
+    /// Adds a consumer to the default group, with up to `prefetch` unsettled messages at a time.
     ///
     /// # Errors
-    /// Fails if the queue was deleted or has too many groups.
+    /// Returns an error if the queue was deleted or has reached its group limit.
     pub fn consume(&self, prefetch: u32) -> Result<Consumer, QueueError> {
         self.group(DEFAULT_GROUP)?.consume(prefetch)
     }
 
-    /// Pauses all deliveries until [`resume`](Self::resume), also across restarts. Pushes and acknowledgements
-    /// continue.
+    /// Pauses delivery until [`resume`](Self::resume) is called, even across restarts. Pushes and acknowledgments are
+    /// still accepted.
     pub fn pause(&self) {
         self.set_paused(true);
     }
 
-    /// Resumes deliveries.
+    /// Resumes delivery after a [`pause`](Self::pause).
     pub fn resume(&self) {
         self.set_paused(false);
     }
@@ -254,10 +256,10 @@ impl Queue {
         });
     }
 
-    /// Removes all messages that no consumer holds and returns their number.
+    /// Removes all messages that are not leased to a consumer, and returns how many were removed.
     ///
     /// # Errors
-    /// Fails in a cluster if other nodes hold the messages, and do not answer.
+    /// In a cluster, returns an error if the nodes that hold the messages are unreachable.
     ///
     /// # Cancel safety
     /// If the future is dropped, the messages may still be removed.
@@ -269,8 +271,9 @@ impl Queue {
         }
     }
 
-    /// Returns true if the queue has no message at any node that holds it. Unlike the count of [`info`](Self::info),
-    /// this is false while the local node cannot know: just after its start, or while it is cut off from all holders.
+    /// Returns `true` if the queue is known to be empty on every node that holds it. Unlike checking the count in
+    /// [`info`](Self::info), this returns `false` if this node cannot be sure, such as right after startup or while all
+    /// holders are unreachable.
     #[must_use]
     pub fn is_surely_empty(&self) -> bool {
         let state = self.shared_queue.state.lock();
@@ -287,19 +290,19 @@ impl Queue {
         })
     }
 
-    /// Returns true once the queue has been defined or has received a message.
+    /// Returns `true` once the queue has been defined or has received a message.
     #[must_use]
     pub fn exists(&self) -> bool {
         self.shared_queue.is_known()
     }
 
-    /// Returns true if the queue was deleted. A new queue with the same name is a different queue.
+    /// Returns `true` if the queue was deleted, even if another queue has since been created with the same name.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.shared_queue.state.lock().is_ended
     }
 
-    /// Returns the node of the queue.
+    /// Returns the node that this queue belongs to.
     #[must_use]
     pub const fn node(&self) -> &Node {
         &self.node
@@ -314,17 +317,19 @@ impl Queue {
     }
 }
 
-/// Request and response over queues.
+/// Request-reply messaging.
 impl Queue {
-    /// Pushes a message and waits for the answer of the consumer, sent with [`crate::Delivery::reply`] or by a publish
-    /// to the message's response topic. The message expires after `timeout`, unless it has a time to live of its own.
+    /// Pushes a message and waits for a reply.
+    ///
+    /// The consumer replies with [`Delivery::reply`](crate::Delivery::reply) or by publishing to the message's response
+    /// topic. The message expires after `timeout` unless it has its own time to live.
     ///
     /// # Errors
-    /// Fails if the queue does not accept the message, or if no answer arrives in time.
+    /// Returns an error if the queue refuses the message or no reply arrives in time.
     ///
     /// # Cancel safety
-    /// This method is not cancel safe: once the future has been polled, a consumer may get the message even if the
-    /// future is dropped.
+    /// This method is not cancel safe. Once the future has been polled, the message may be delivered even if the future
+    /// is dropped.
     pub async fn call(&self, message: impl Into<Message>, timeout: Duration) -> Result<Envelope, CallError> {
         let (waiting, told) = self.node().parts.calls.begin(&self.node().parts.services);
         let message = waiting.ask(message.into()).within(timeout);
@@ -342,11 +347,11 @@ impl Queue {
 
 /// Browsing.
 impl Queue {
-    /// Returns a page of the messages in the queue. The queue does not change. In a cluster, messages and positions are
-    /// those of the leader, or of this node if no leader answers.
+    /// Returns a page of messages without consuming them. In a cluster, the messages and positions come from the
+    /// leader, or from this node if the leader is unreachable.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: it changes nothing.
+    /// This method is cancel safe because it has no side effects.
     pub async fn browse(&self, browse: &Browse) -> Page {
         match self.browse_at_leader(browse).await {
             AtLeader::Answered(page) => page,
@@ -355,10 +360,10 @@ impl Queue {
         }
     }
 
-    /// Returns the oldest message. Only a node that does not hold all messages asks another one.
+    /// Returns the oldest message without consuming it. Contacts another node only if this one does not hold the queue.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: it changes nothing.
+    /// This method is cancel safe because it has no side effects.
     pub async fn oldest(&self) -> Option<Envelope> {
         let first = Browse { messages_max: 1, ..Browse::default() };
         let has_all = self.shared_queue.state.lock().stats_at_leader().is_none();
@@ -421,7 +426,7 @@ impl Queue {
     }
 }
 
-/// Operations that the leader carries out for other nodes.
+/// Operations that the leader performs on behalf of other nodes.
 impl Queue {
     /// Returns a page of the leader's messages.
     pub(crate) async fn browse_at_leader(&self, browse: &Browse) -> AtLeader<Page> {
@@ -544,23 +549,26 @@ struct PendingMove {
     copied: Option<Arc<Confirmation>>,
 }
 
-/// Moving messages between queues, in particular dead letters back to their original queues.
+/// Moving messages between queues, such as returning dead letters to their original queue.
 impl Queue {
-    /// Moves up to `messages_max` messages that no consumer holds, oldest first, to the queue `target`. With `None`,
-    /// each dead letter returns to its original queue. Priority and key stay the same, and the count of deliveries
-    /// starts again. In a cluster, the call ends when the moved messages have their copies in the other queue.
+    /// Moves up to `messages_max` unleased messages to `target`, oldest first. If `target` is `None`, each dead letter
+    /// is returned to its original queue.
     ///
-    /// A dead letter that returns to its queue goes only to the group that gave it up. If that group no longer exists
-    /// but others do, the letter stays where it is, unless `target` names the queue: then every group gets it.
+    /// Messages keep their priority and key, and their delivery count is reset. In a cluster, this method completes
+    /// once the messages have been replicated in the target queue.
     ///
-    /// The leader moves the messages, because only it knows which ones consumers hold. A move to a
-    /// [local](crate::Definition::local) queue therefore fills the one at the leader.
+    /// A dead letter returned to its original queue goes only to the group that dead-lettered it. If that group no
+    /// longer exists but others do, the message is not moved. Pass the queue as `target` to deliver it to every group
+    /// instead.
+    ///
+    /// The move runs on the leader, because only the leader knows which messages are leased. Messages moved to a
+    /// [local](crate::Definition::local) queue therefore end up on the leader.
     ///
     /// # Errors
-    /// Fails in a cluster if the leader does not answer. It may have moved some of the messages, or all.
+    /// In a cluster, returns an error if the leader does not respond. Some or all messages may have been moved.
     ///
     /// # Cancel safety
-    /// If the future is dropped, some of the messages may have been moved, or all. No message is lost.
+    /// If the future is dropped, some or all messages may have been moved. No messages are lost.
     pub async fn move_to(&self, target: Option<&Self>, messages_max: usize) -> Result<Moved, QueueError> {
         match self.move_at_leader(target, messages_max).await {
             AtLeader::Answered(moved) => Ok(moved),
@@ -731,10 +739,10 @@ impl Queue {
     }
 }
 
-/// Publisher.
+/// Pipelined publishing.
 impl Queue {
-    /// Returns a publisher with this name. `next` is the number of its first message, and `window` the maximum number
-    /// of unconfirmed messages, at least 1.
+    /// Creates a named [`Publisher`]. `next` is the sequence number of its first message, and `window` is the maximum
+    /// number of unconfirmed messages, with a minimum of 1.
     #[must_use]
     pub fn publisher(&self, name: &str, next: u64, window: usize) -> Publisher {
         Publisher {
@@ -749,30 +757,30 @@ impl Queue {
     }
 }
 
-/// Pushing messages into a queue, from the program or from a frontend of the node.
+/// Pushing messages.
 impl Queue {
-    /// Pushes a message. Once this returns a receipt, the message is in memory or on the disk, as the queue's
-    /// definition promises.
+    /// Pushes a message onto the queue. Returns a receipt once the message is as durable as the queue's definition
+    /// requires.
     ///
     /// # Errors
-    /// Fails if the message is invalid, the queue is full or deleted, the disk does not take the message, too few nodes
-    /// answer, or the node is stopping.
+    /// Returns an error if the message is invalid, the queue is full or deleted, the write to disk fails, too few nodes
+    /// are reachable, or the node is shutting down.
     ///
     /// # Cancel safety
-    /// This method is not cancel safe: once the future has been polled, the message may be delivered even if the future
-    /// is dropped. Give the message an [identifier](Message::id) to repeat the push safely.
+    /// This method is not cancel safe. Once the future has been polled, the message may be delivered even if the future
+    /// is dropped. Set a [message ID](Message::id) to make retries safe.
     pub async fn push(&self, message: impl Into<Message>) -> Result<Receipt, PushError> {
         self.pusher().push(message.into()).await
     }
 
-    /// Pushes messages in order and waits for all of them together, which costs less than single pushes. Returns one
-    /// result for each message. A refused message does not affect the others.
+    /// Pushes messages in order and waits for all of them, which is faster than pushing them one by one. Returns one
+    /// result per message. A refused message does not affect the others.
     ///
     /// # Errors
-    /// Each message fails as in [`push`](Self::push).
+    /// Each message can fail for the same reasons as in [`push`](Self::push).
     ///
     /// # Cancel safety
-    /// This method is not cancel safe: once the future has been polled, the messages may be delivered even if the
+    /// This method is not cancel safe. Once the future has been polled, the messages may be delivered even if the
     /// future is dropped.
     pub async fn push_all(&self, messages: &[Message]) -> Vec<Result<Receipt, PushError>> {
         let begun = self.pusher().begin_all(messages);

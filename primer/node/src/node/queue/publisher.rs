@@ -8,9 +8,10 @@ use crate::{
     queue::{PushError, Receipt, push::PendingPush},
 };
 
-/// Pushes messages in order without waiting for each one; at most `window` messages are unconfirmed at a time. A
-/// message without an identifier gets `NAME:NUMBER`. After a restart, the publisher can therefore resend all messages
-/// since the last confirmed number, and a queue with a dedupe window drops the duplicates.
+/// Pushes messages in order without waiting for each to be confirmed, keeping up to `window` of them in flight.
+///
+/// Messages without an ID are assigned `NAME:NUMBER`. After a restart, the publisher can resend everything after the
+/// last confirmed number, and a queue with a deduplication window discards the duplicates.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -42,15 +43,15 @@ impl std::fmt::Debug for PendingPush {
 }
 
 impl Publisher {
-    /// Sends a message. Waits only while the window is full.
+    /// Sends a message, waiting only if the window is full.
     ///
     /// # Errors
-    /// Fails if this message or an earlier one was not accepted. [`confirmed`](Self::confirmed) returns the last number
-    /// before the gap.
+    /// Returns an error if this message or an earlier one was not accepted. [`confirmed`](Self::confirmed) then returns
+    /// the last sequence number before the gap.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: if the future is dropped, this message was not sent, and earlier ones stay in the
-    /// window.
+    /// This method is cancel safe. If the future is dropped, this message has not been sent, and earlier messages
+    /// remain in flight.
     pub async fn send(&mut self, message: impl Into<Message>) -> Result<(), PushError> {
         while self.pending.len() >= self.window {
             self.confirm_first().await?;
@@ -62,13 +63,13 @@ impl Publisher {
         Ok(())
     }
 
-    /// Waits until all sent messages are accepted.
+    /// Waits until all sent messages have been accepted.
     ///
     /// # Errors
-    /// Fails if a message was not accepted. Later messages were sent nevertheless and may be in the queue.
+    /// Returns an error if a message was not accepted. Later messages were still sent and may be in the queue.
     ///
     /// # Cancel safety
-    /// This method is cancel safe: dropping the future ends only the wait.
+    /// This method is cancel safe. Dropping the future only stops waiting.
     pub async fn flush(&mut self) -> Result<(), PushError> {
         while !self.pending.is_empty() {
             self.confirm_first().await?;
@@ -76,7 +77,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Returns the highest number up to which all messages were accepted.
+    /// Returns the highest sequence number up to which all messages have been accepted.
     #[must_use]
     pub const fn confirmed(&self) -> u64 {
         self.confirmed

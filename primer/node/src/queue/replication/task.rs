@@ -246,9 +246,10 @@ impl Task {
         }
         if let Some(token_holder) = election.silent_token_holder {
             tracing::warn!(
-                "The at-most-once groups of the queue {name:?} wait for {}, which may still deliver their messages. If \
-                 that node is gone for good, run `primer cluster forget {token_holder}`",
-                self.cluster.name_of(token_holder)
+                queue = name,
+                node = self.cluster.name_of(token_holder),
+                hint = format!("if the node is permanently lost, run `primer cluster forget {token_holder}`"),
+                "pausing at-most-once groups because an unreachable node may still be delivering their messages"
             );
         }
         if election.has_token_moved {
@@ -258,7 +259,7 @@ impl Task {
         }
         if let Some(messages @ 1..) = state.replicated.as_mut().map(|one| one.drop_surplus(now_ms, &mut state.machine))
         {
-            tracing::debug!(queue = name, messages, "Dropped copies that other nodes hold");
+            tracing::debug!(queue = name, count = messages, "dropped surplus message replicas");
         }
         election.awaits_token
     }

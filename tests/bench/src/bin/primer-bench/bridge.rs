@@ -11,29 +11,29 @@ use primer_bench::{
 
 use super::{Telling, named, run_until_stopped, seconds};
 
-/// Options of a comparison of bridges. The exit code is 1 if an edge has lost messages or a run has failed.
+/// Bridge comparison options. Exits with status 1 if a broker loses messages or a run fails.
 #[derive(Debug, Args)]
 pub(super) struct BridgeArguments {
-    /// Edge to test, with the shell command that starts it. The edge listens on {port}, bridges `bench/#` at QoS 1 to
-    /// port {remote} of 127.0.0.1, and keeps its data in {dir} if {durable} is `true`. `primer` and
-    /// `mosquitto` need no command. Repeatable; ratios are relative to the first edge.
+    /// Edge broker to test, and the shell command that starts it. It must listen on {port}, bridge `bench/#` at QoS 1
+    /// to 127.0.0.1:{remote}, and store its data in {dir} if {durable} is `true`. `primer` and `mosquitto` need no
+    /// command. Can be repeated; ratios are relative to the first broker.
     #[arg(long = "broker", value_name = "NAME[=COMMAND]", value_parser = contestant,
         default_values = ["primer", "mosquitto"])]
     brokers: Vec<Contestant>,
-    /// Rows to run.
+    /// Benchmarks to run.
     #[arg(long = "row", value_name = "ROW", value_delimiter = ',', value_parser = row,
         default_value = "live,durable,drain,far,sensors")]
     rows: Vec<BridgeRow>,
-    /// Messages of `live` and `durable`, 1 to 1,000,000; `far` has 60,000 at most.
+    /// Number of messages for `live` and `durable`, 1 to 1,000,000. `far` is capped at 60,000.
     #[arg(short = 'n', long, default_value_t = 300_000)]
     messages: u64,
-    /// Messages of `drain`, 1 to 1,000,000, of 200 bytes each.
+    /// Number of 200-byte messages for `drain`, 1 to 1,000,000.
     #[arg(long, value_name = "N", default_value_t = 750_000)]
     backlog: u64,
     /// Duration of `sensors` in seconds.
     #[arg(short, long, value_parser = seconds, default_value = "60")]
     duration: Duration,
-    /// Seconds without arrivals at the remote after which missing messages count as lost.
+    /// Seconds to wait for more messages at the remote before counting missing ones as lost.
     #[arg(long, value_parser = seconds, default_value = "10")]
     patience: Duration,
     #[command(flatten)]
@@ -46,7 +46,7 @@ fn contestant(text: &str) -> Result<Contestant, String> {
 
 fn row(name: &str) -> Result<BridgeRow, String> {
     let found = BridgeRow::ALL.into_iter().find_map(|(known, row)| (known == name).then_some(row));
-    found.ok_or_else(|| format!("expected one of {}", BridgeRow::ALL.map(|(name, _)| name).join(", ")))
+    found.ok_or_else(|| format!("must be one of {}", BridgeRow::ALL.map(|(name, _)| name).join(", ")))
 }
 
 pub(super) fn run(arguments: BridgeArguments) -> anyhow::Result<ExitCode> {

@@ -7,17 +7,17 @@ use primer_bench::{Stop, cluster::Scaling};
 
 use super::{Telling, find_primer, run_until_stopped};
 
-/// Options of a measurement of clusters. The nodes run on this machine, with their data in the temporary folder.
+/// Cluster benchmark options. The nodes run on this machine and store their data in the temporary directory.
 #[derive(Debug, Args)]
 pub(super) struct ClusterArguments {
-    /// Sizes of the clusters.
+    /// Cluster sizes to test.
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = value_parser!(u8).range(1..=30),
         default_value = "1,2,3,6,10")]
     nodes: Vec<u8>,
-    /// Number of persistent sessions that are away.
+    /// Number of offline persistent sessions.
     #[arg(long, value_name = "N", default_value = "5000")]
     sessions: usize,
-    /// Number of messages of 1,000 bytes that wait in 30 queues.
+    /// Number of 1,000-byte messages to spread across 30 queues.
     #[arg(short = 'n', long, value_name = "N", default_value = "60000")]
     messages: usize,
     #[command(flatten)]

@@ -8,12 +8,12 @@ use primer_mqtt::{Version, codec::packet::QoS};
 
 use super::{Telling, named, run_until_stopped, version};
 
-/// Options of a crash test. The exit code is 1 if a broker has lost acknowledged messages or a round has failed.
+/// Crash test options. Exits with status 1 if a broker loses acknowledged messages or a round fails.
 #[derive(Debug, Args)]
 pub(super) struct CrashArguments {
-    /// Broker to test, with the shell command that starts it. {port} and {dir} (a directory that survives the crash)
-    /// are replaced in the command. `primer` (with --data) and `mosquitto` (saving after each change) need
-    /// no command. Repeatable.
+    /// Broker to test, and the shell command that starts it. The command can use the placeholders {port} and {dir} (a
+    /// directory that survives the crash). `primer` (with --data) and `mosquitto` (saving after each change) need no
+    /// command. Can be repeated.
     #[arg(long = "broker", value_name = "NAME[=COMMAND]", value_parser = contestant,
         default_values = ["primer", "mosquitto"])]
     brokers: Vec<Contestant>,
@@ -23,7 +23,7 @@ pub(super) struct CrashArguments {
     /// Number of publishers.
     #[arg(short, long, value_name = "N", default_value_t = 10)]
     count: u32,
-    /// QoS of publishes and of the subscription, 1 or 2.
+    /// QoS for publishes and the subscription, 1 or 2.
     #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
     qos: u8,
     /// Payload size in bytes, at least 28.
@@ -32,13 +32,13 @@ pub(super) struct CrashArguments {
     /// Messages in flight per publisher, 1 to 16,384.
     #[arg(long, default_value_t = 100)]
     window: u16,
-    /// Acknowledged messages before each kill.
+    /// Number of acknowledged messages before each kill.
     #[arg(short = 'n', long, default_value_t = 20_000)]
     messages: u64,
-    /// Kills per broker.
+    /// Number of times to kill each broker.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
-    /// Threads of the load generator.
+    /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
     #[command(flatten)]

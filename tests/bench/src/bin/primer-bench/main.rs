@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args, Parser, Subcommand};
 use primer_bench::{
-    Load, Loop, Scenario, Stop,
+    BenchError, Load, Loop, Scenario, Stop,
     compare::{Comparison, Contestant, ROWS, Row},
 };
 use primer_mqtt::{Version, codec::packet::QoS};
@@ -25,7 +25,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-/// Measure the throughput, latency and resource use of any MQTT broker. `primer-bench KIND --help` lists the options.
+/// Measure the throughput, latency and resource usage of any MQTT broker.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Bench {
@@ -35,41 +35,41 @@ struct Bench {
 
 #[derive(Debug, Subcommand)]
 enum Kind {
-    /// Connect and hold clients: connections per second, and memory per connection.
+    /// Measure the connection rate and memory per connection.
     Conn(LoadArguments),
-    /// Publishers only.
+    /// Run publishers only.
     Pub(LoadArguments),
-    /// Subscribers only; another program publishes.
+    /// Run subscribers only, while another program publishes.
     Sub(LoadArguments),
-    /// Pairs of a publisher and a subscriber, each with its own topic.
+    /// Run publisher-subscriber pairs, each on its own topic.
     P2p(LoadArguments),
-    /// Many publishers, one subscriber to all topics.
+    /// Run many publishers and one subscriber that receives everything.
     FanIn(LoadArguments),
-    /// Many publishers, one shared subscription.
+    /// Run many publishers and one shared subscription.
     Shared(LoadArguments),
-    /// One publisher, many subscribers.
+    /// Run one publisher and many subscribers.
     FanOut(LoadArguments),
-    /// A new subscription to many retained messages, which are deleted after the run.
+    /// Measure delivery of many retained messages to a new subscriber, then delete them.
     Retained(LoadArguments),
-    /// A session that reconnects and receives queued QoS 1 or 2 messages.
+    /// Measure how fast a reconnecting session drains its queued QoS 1 or 2 messages.
     Backlog(LoadArguments),
-    /// Publishers to a disconnected session, which queues all messages.
+    /// Publish to an offline session, which queues every message.
     Away(LoadArguments),
-    /// Pairs, with many wildcard subscriptions.
+    /// Run publisher-subscriber pairs with many wildcard subscriptions.
     Wildcard(LoadArguments),
-    /// Start, load and stop several brokers in turn, and report medians and ratios.
+    /// Benchmark several brokers in turn, and report medians and ratios.
     Compare(CompareArguments),
     /// Kill and restart brokers under load, and report lost acknowledged messages.
     Crash(crash::CrashArguments),
-    /// Forward messages over the bridges of several brokers, and report rates, costs and lost messages.
+    /// Compare the bridges of several brokers by throughput, resource usage and message loss.
     Bridge(bridge::BridgeArguments),
-    /// Publish like a few sensors, and report what several brokers write to a flash card.
+    /// Simulate a few sensors, and compare how much each broker writes to flash storage.
     Wear(wear::WearArguments),
-    /// Give the same work to clusters of several sizes, and report the sums of disk, memory, network and CPU.
+    /// Run the same workload on clusters of different sizes, and report total disk, memory, network and CPU usage.
     Cluster(cluster::ClusterArguments),
 }
 
-/// Options of a load. The exit code is 1 if a message was lost, duplicated, reordered, refused or not sent.
+/// Load options. Exits with status 1 if a message was lost, duplicated, reordered, refused or not sent.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 struct LoadArguments {
@@ -82,16 +82,16 @@ struct LoadArguments {
     /// MQTT version: 31, 311 or 5.
     #[arg(short = 'V', long, default_value = "311", value_parser = version)]
     protocol_version: Version,
-    /// User name.
+    /// Username.
     #[arg(short, long)]
     username: Option<String>,
     /// Password.
     #[arg(short = 'P', long, env = "PRIMER_BENCH_PASSWORD", hide_env_values = true)]
     password: Option<String>,
-    /// Keep alive in seconds; 0 disables it.
+    /// Keep-alive interval in seconds, or 0 to disable.
     #[arg(short, long, default_value_t = 60)]
     keepalive: u16,
-    /// Prefix of the client identifiers.
+    /// Client ID prefix.
     #[arg(long, default_value = "bench")]
     id_prefix: String,
     /// Number of pairs (`p2p`, `wildcard`), subscribers (`fan-out`, `conn`, `sub`) or publishers (others).
@@ -103,19 +103,19 @@ struct LoadArguments {
     /// Number of subscribers.
     #[arg(long, value_name = "N")]
     subscribers: Option<u32>,
-    /// QoS of publishes and subscriptions, 0 to 2 [default: 0; 1 for `backlog`].
+    /// QoS for publishes and subscriptions, 0 to 2 [default: 0; 1 for `backlog`].
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(0..=2))]
     qos: Option<u8>,
     /// Payload size in bytes, at least 28.
     #[arg(short, long, default_value_t = 64)]
     size: usize,
-    /// Topic prefix; for `pub` and `sub` the whole topic, with %i for the number of the client.
+    /// Topic prefix. For `pub` and `sub`, the full topic, where %i is replaced with the client number.
     #[arg(short, long)]
     topic: Option<String>,
-    /// Topic filter of the subscriber (`retained`) [default: the topics of the run].
+    /// Topic filter to subscribe to (`retained` only) [default: the topics published by this run].
     #[arg(long)]
     filter: Option<String>,
-    /// Set the retain flag (`pub`).
+    /// Set the retain flag (`pub` only).
     #[arg(short, long)]
     retain: bool,
     /// Closed loop: messages in flight per publisher, 1 to 16,384.
@@ -124,28 +124,28 @@ struct LoadArguments {
     /// Open loop: total messages per second, sent on schedule even if the broker is slow.
     #[arg(long, value_name = "N", conflicts_with_all = ["interval_of_msg", "window"])]
     rate: Option<f64>,
-    /// Open loop: interval between messages of a publisher in milliseconds; 0 for a closed loop.
+    /// Open loop: milliseconds between each publisher's messages, or 0 for a closed loop.
     #[arg(short = 'I', long, value_name = "MS", value_parser = milliseconds, conflicts_with_all = ["window"])]
     interval_of_msg: Option<f64>,
-    /// Interval between new connections in milliseconds; 0 for no delay.
+    /// Interval between new connections in milliseconds, or 0 for no delay.
     #[arg(short, long, value_name = "MS", value_parser = milliseconds, default_value = "0")]
     interval: f64,
     /// Number of messages (`retained`, `backlog`) or filters (`wildcard`), 1 to 1,000,000.
     #[arg(short = 'n', long, default_value_t = 100_000)]
     messages: u64,
-    /// Duration of the measurement in seconds; for `conn`, of the connections [default: 10; 1 for `conn`].
+    /// Seconds to measure for, or to hold connections open for `conn` [default: 10; 1 for `conn`].
     #[arg(short, long, value_parser = seconds)]
     duration: Option<Duration>,
-    /// Duration of the load before the measurement in seconds.
+    /// Warm-up time before measuring, in seconds.
     #[arg(long, value_parser = seconds, default_value = "1")]
     warm_up: Duration,
-    /// Seconds of silence from the broker after which missing messages count as lost.
+    /// Seconds to wait for a silent broker before counting missing messages as lost.
     #[arg(long, value_parser = seconds, default_value = "5")]
     patience: Duration,
-    /// Threads of the load generator.
+    /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Process ID of the broker, to measure its CPU time and memory [default: found by port on this machine].
+    /// Process ID of the broker, to measure its CPU time and memory [default: the local process on the port].
     #[arg(long)]
     pid: Option<u32>,
     #[command(flatten)]
@@ -180,23 +180,23 @@ impl Telling {
 /// Options of a comparison.
 #[derive(Debug, Args)]
 struct CompareArguments {
-    /// Broker to compare, with the shell command that starts it. {port} and {dir} (an empty directory) are replaced in
-    /// the command. `primer` and `mosquitto` need no command. Repeatable; ratios are relative to the
+    /// Broker to compare, and the shell command that starts it. The command can use the placeholders {port} and {dir}
+    /// (an empty directory). `primer` and `mosquitto` need no command. Can be repeated; ratios are relative to the
     /// first broker.
     #[arg(long = "broker", value_name = "NAME[=COMMAND]", value_parser = contestant,
         default_values = ["primer", "mosquitto"])]
     brokers: Vec<Contestant>,
-    /// Rows to run [default: all]: p2p-q0, p2p-q1, p2p-q2, p2p-1k, fan-in, shared, fan-out, wildcard, retained,
+    /// Benchmarks to run [default: all]: p2p-q0, p2p-q1, p2p-q2, p2p-1k, fan-in, shared, fan-out, wildcard, retained,
     /// backlog, conn, paced-q0, paced-q1.
     #[arg(long = "row", value_name = "ROW", value_delimiter = ',', value_parser = row)]
     rows: Vec<Row>,
-    /// Runs per broker and row; the median is reported.
+    /// Runs per broker and benchmark; the median is reported.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     repeats: u16,
     /// Duration of each measurement in seconds.
     #[arg(short, long, value_parser = seconds, default_value = "4")]
     duration: Duration,
-    /// Threads of the load generator.
+    /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
     #[command(flatten)]
@@ -208,23 +208,23 @@ fn version(text: &str) -> Result<Version, String> {
         "31" | "3" | "mqttv31" => Ok(Version::V31),
         "311" | "4" | "mqttv311" => Ok(Version::V311),
         "5" | "mqttv5" => Ok(Version::V5),
-        _ => Err("expected 31, 311 or 5".to_owned()),
+        _ => Err("must be 31, 311 or 5".to_owned()),
     }
 }
 
 fn milliseconds(text: &str) -> Result<f64, String> {
     match text.trim_end_matches("ms").parse::<f64>() {
         Ok(number) if (0.0..=3_600_000.0).contains(&number) => Ok(number),
-        _ => Err("expected milliseconds from 0 to 3,600,000, such as 10 or 0.5".to_owned()),
+        _ => Err("must be between 0 and 3,600,000 milliseconds, such as 10 or 0.5".to_owned()),
     }
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
     match primer_core::quantity::time(text)
-        .map_err(|_| "expected seconds, such as 10 or 0.5, or a time such as 1h30m")?
+        .map_err(|_| "must be a number of seconds, such as 10 or 0.5, or a duration such as 1h30m")?
     {
         time if time <= Duration::from_secs(7 * 24 * 3600) => Ok(time),
-        _ => Err("expected 0 seconds to 7 days".to_owned()),
+        _ => Err("must be at most 7 days".to_owned()),
     }
 }
 
@@ -240,7 +240,7 @@ fn named(text: &str, primer: fn(&Path) -> Contestant, mosquitto: fn() -> Contest
         }
         (None, "mosquitto") => Ok(mosquitto()),
         (None, "primer") => find_primer().map(|program| primer(&program)).map_err(|error| error.to_string()),
-        _ => Err("expected primer, mosquitto, or NAME=COMMAND with {port} in the command".to_owned()),
+        _ => Err("must be primer, mosquitto, or NAME=COMMAND with {port} in the command".to_owned()),
     }
 }
 
@@ -250,19 +250,22 @@ fn find_primer() -> anyhow::Result<PathBuf> {
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&folders).map(|folder| folder.join("primer"));
     let found = beside.into_iter().chain(on_path).find(|program| program.is_file());
-    found.context("the program `primer` is neither beside primer-bench nor on the PATH: build or install it")
+    found.context("`primer` binary not found next to primer-bench or in PATH")
 }
 
 fn row(name: &str) -> Result<Row, String> {
     Row::find(name).ok_or_else(|| {
         let names: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
-        format!("expected one of {}", names.join(", "))
+        format!("must be one of {}", names.join(", "))
     })
 }
 
 fn main() -> ExitCode {
     run(Bench::parse()).unwrap_or_else(|error| {
-        eprintln!("primer-bench: {error:#}");
+        eprintln!("error: {error:#}");
+        if let Some(hint) = error.downcast_ref::<BenchError>().and_then(BenchError::hint) {
+            eprintln!("hint: {hint}");
+        }
         ExitCode::FAILURE
     })
 }
@@ -270,7 +273,7 @@ fn main() -> ExitCode {
 /// Runs a benchmark. The exit code is 0 if the report is clean.
 fn run(bench: Bench) -> anyhow::Result<ExitCode> {
     // Only for the clients; the broker sets its own limit.
-    rlimit::increase_nofile_limit(u64::MAX).context("failed to raise the limit of open files")?;
+    rlimit::increase_nofile_limit(u64::MAX).context("failed to raise the open file limit")?;
     let (scenario, arguments) = match bench.kind {
         Kind::Compare(arguments) => return compare(arguments),
         Kind::Crash(arguments) => return crash::run(arguments),
@@ -310,7 +313,8 @@ fn load(scenario: Scenario, arguments: LoadArguments) -> anyhow::Result<Load> {
     load.publishers = arguments.publishers.unwrap_or(load.publishers);
     load.subscribers = arguments.subscribers.unwrap_or(load.subscribers);
     if matches!(scenario, Scenario::P2p | Scenario::Wildcard) && load.publishers != load.subscribers {
-        bail!("{} has pairs: set their number with -c", scenario.name());
+        let Load { publishers, subscribers, .. } = load;
+        bail!("`{}` must have as many publishers as subscribers, got {publishers} and {subscribers}", scenario.name());
     }
     load.rhythm = match (arguments.rate, arguments.interval_of_msg) {
         (Some(rate), _) => Loop::Open { rate },
@@ -347,10 +351,10 @@ fn load(scenario: Scenario, arguments: LoadArguments) -> anyhow::Result<Load> {
 /// Runs a benchmark. The first Ctrl-C (or SIGTERM) ends it early and removes its leftovers on the broker; the second
 /// ends the program.
 fn run_until_stopped<T: Send + 'static>(stop: &Stop, work: impl FnOnce() -> T + Send + 'static) -> anyhow::Result<T> {
-    let runtime = Builder::new_current_thread().enable_io().build().context("cannot wait for signals")?;
+    let runtime = Builder::new_current_thread().enable_io().build().context("failed to start the async runtime")?;
     let result = runtime.block_on(async {
-        let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-        let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
+        let mut terminate = signal(SignalKind::terminate()).context("failed to install SIGTERM handler")?;
+        let mut interrupt = signal(SignalKind::interrupt()).context("failed to install SIGINT handler")?;
         let mut work = tokio::task::spawn_blocking(work);
         loop {
             tokio::select! {
@@ -359,10 +363,10 @@ fn run_until_stopped<T: Send + 'static>(stop: &Stop, work: impl FnOnce() -> T + 
                 _ = interrupt.recv() => {}
             }
             if stop.is_asked() {
-                bail!("stopped");
+                bail!("interrupted");
             }
             stop.ask();
-            eprintln!("stopping and cleaning up; press Ctrl-C again to exit at once");
+            eprintln!("note: stopping and cleaning up; press Ctrl-C again to exit immediately");
         }
     });
     runtime.shutdown_background();

@@ -11,19 +11,19 @@ use primer_bench::{
 
 use super::{Telling, named, run_until_stopped, seconds};
 
-/// Options of a measurement of wear. The exit code is 1 if a run has failed.
+/// Flash wear options. Exits with status 1 if a run fails.
 #[derive(Debug, Args)]
 pub(super) struct WearArguments {
-    /// Folder on the card to measure. No files stay behind. The counters cover the whole card, so other programs should
-    /// be quiet.
+    /// Directory on the device to measure. Test files are removed afterward. Writes are counted for the whole device,
+    /// so keep other programs idle.
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// Broker to test, with the shell command that starts it. The broker listens on {port} and keeps its data in {dir}.
-    /// `primer` and `mosquitto` (set to save after each change) need no command. Repeatable.
+    /// Broker to test, and the shell command that starts it. It must listen on {port} and store its data in {dir}.
+    /// `primer` and `mosquitto` (set to save after each change) need no command. Can be repeated.
     #[arg(long = "broker", value_name = "NAME[=COMMAND]", value_parser = contestant,
         default_values = ["primer", "mosquitto"])]
     brokers: Vec<Contestant>,
-    /// Rows to run: away, queue, log, retained, retained-q0, log-q0, online, rule, rule-q0, fifty, idle, single,
+    /// Benchmarks to run: away, queue, log, retained, retained-q0, log-q0, online, rule, rule-q0, fifty, idle, single,
     /// single-log. The last two write at full speed.
     #[arg(long = "row", value_name = "ROW", value_delimiter = ',', value_parser = row,
         default_value = "away,queue,log,retained,retained-q0,online,rule-q0,fifty")]
@@ -41,7 +41,7 @@ fn contestant(text: &str) -> Result<Contestant, String> {
 
 fn row(name: &str) -> Result<WearRow, String> {
     let found = WearRow::ALL.into_iter().find(|row| row.name == name);
-    found.ok_or_else(|| format!("expected one of {}", WearRow::ALL.map(|row| row.name).join(", ")))
+    found.ok_or_else(|| format!("must be one of {}", WearRow::ALL.map(|row| row.name).join(", ")))
 }
 
 pub(super) fn run(arguments: WearArguments) -> anyhow::Result<ExitCode> {

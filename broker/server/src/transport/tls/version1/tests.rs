@@ -31,9 +31,9 @@ async fn one_that_does_not_count_is_refused_with_the_reason() {
     let mut setup = Setup::new("v1-refused").knows_clients(true);
     let tls = setup.load();
     let cases = [
-        (Authority::new("authority").old_client("device"), "has not signed it"),
-        (Authority::new("another").old_client("device"), "no authority of this listener has signed it"),
-        (setup.authority.expired_old_client("device"), "it has expired"),
+        (Authority::new("authority").old_client("device"), "the signature is invalid"),
+        (Authority::new("another").old_client("device"), "not signed by a trusted CA"),
+        (setup.authority.expired_old_client("device"), "certificate has expired"),
     ];
     for (issued, says) in cases {
         let error = setup.client().with(&issued).refused(&tls).await;
@@ -50,11 +50,11 @@ async fn a_list_counts_for_it_too() {
     let tls = setup.load();
     setup.client().with(&good).connected(&tls).await;
     let error = setup.client().with(&bad).refused(&tls).await;
-    assert!(error.contains("its authority has revoked it"), "{error}");
+    assert!(error.contains("certificate has been revoked"), "{error}");
     for list in [Authority::new("another").revoke(&[]), Authority::new("authority").revoke(&[])] {
         setup.options.revoked = Some(write(setup.path(), "list.pem", &list));
         let error = setup.client().with(&good).refused(&setup.load()).await;
-        assert!(error.contains("no revocation list of its authority"), "{error}");
+        assert!(error.contains("no revocation list found"), "{error}");
     }
 }
 
@@ -70,7 +70,7 @@ async fn the_key_has_to_be_the_certificates() {
         let host = ServerName::try_from("broker.example").unwrap();
         let (_, accepted) = connect(&Arc::new(client.config()), host, &tls).await;
         let error = accepted.map(|_| ()).unwrap_err().to_string();
-        assert!(error.contains("the client's certificate was refused"), "{error}");
+        assert!(error.contains("client certificate rejected"), "{error}");
     }
 }
 

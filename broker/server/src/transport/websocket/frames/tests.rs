@@ -100,16 +100,16 @@ fn faults_are_named() {
     let cases: [(Vec<u8>, &str, u16); 12] = [
         (frame(0x81, b"text"), "binary frames [MQTT-6.0.0-1]", 1003),
         (frame(0x01, b"text"), "binary frames [MQTT-6.0.0-1]", 1003),
-        (unmasked, "without a mask", 1002),
+        (unmasked, "must be masked", 1002),
         (frame(0xc2, b"compressed"), "reserved bits", 1002),
-        (frame(0x83, b""), "a kind that WebSocket does not know", 1002),
-        (frame(0x8f, b""), "a kind that WebSocket does not know", 1002),
-        (frame(0x80, b""), "a continuation of a message that has not begun", 1002),
-        ([frame(0x02, b""), frame(0x82, b"")].concat(), "a new message inside", 1002),
-        (frame(0x09, b""), "a fragmented control frame", 1002),
-        (frame(0x89, &[0; 126]), "more than 125 bytes", 1002),
-        (vec![0x82, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], "no number", 1002),
-        (frame(0x88, &[3]), "half of a status code", 1002),
+        (frame(0x83, b""), "unknown WebSocket opcode", 1002),
+        (frame(0x8f, b""), "unknown WebSocket opcode", 1002),
+        (frame(0x80, b""), "unexpected WebSocket continuation frame", 1002),
+        ([frame(0x02, b""), frame(0x82, b"")].concat(), "but received a new message", 1002),
+        (frame(0x09, b""), "control frame must not be fragmented", 1002),
+        (frame(0x89, &[0; 126]), "exceeds 125 bytes", 1002),
+        (vec![0x82, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], "invalid WebSocket frame length", 1002),
+        (frame(0x88, &[3]), "truncated status code", 1002),
     ];
     for (bytes, says, code) in cases {
         let (why, answer) = fault(&bytes);

@@ -98,7 +98,7 @@ async fn without_a_subprotocol_of_mqtt_there_is_no_websocket() {
 async fn another_path_is_not_found() {
     for path in ["/", "/mqtt/", "/MQTT", "/other"] {
         let (answer, error) = refused(&GOOD.replace("/mqtt HTTP", &format!("{path} HTTP"))).await;
-        assert!(answer.starts_with("HTTP/1.1 404 ") && answer.contains("is at /mqtt"), "{answer}");
+        assert!(answer.starts_with("HTTP/1.1 404 ") && answer.contains("available at /mqtt"), "{answer}");
         assert!(matches!(error, WebSocketError::WrongPath(asked) if asked == path));
     }
 }
@@ -124,8 +124,8 @@ async fn origins_are_held_to_the_list() {
 async fn a_browser_is_told_what_this_is() {
     let (answer, error) = refused("GET /mqtt HTTP/1.1\r\nHost: broker\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 426 ") && answer.contains("Upgrade: websocket\r\n"), "{answer}");
-    assert!(answer.contains("This is the MQTT broker Primer."), "{answer}");
-    assert!(error.to_string().contains("no upgrade was asked for"), "{error}");
+    assert!(answer.contains("This is the Primer MQTT broker."), "{answer}");
+    assert!(error.to_string().contains("missing Upgrade header"), "{error}");
 }
 
 #[tokio::test]
@@ -139,7 +139,7 @@ async fn wrong_requests_are_answered_with_what_is_wrong() {
         (GOOD.replace("Version: 13", "Version: 8"), "426 ", "13"),
         (GOOD.replace("dGhlIHNhbXBsZSBub25jZQ==", "short"), "400 ", "Key"),
         (GOOD.replace("Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n", ""), "400 ", "Key"),
-        (format!("{GOOD}\u{1}"), "400 ", "before it was answered"),
+        (format!("{GOOD}\u{1}"), "400 ", "unexpected data after the request headers"),
         (format!("GET /mqtt HTTP/1.1\r\n{}\r\n", "A: b\r\n".repeat(200)), "400 ", "headers"),
     ];
     for (request, status, says) in cases {
@@ -163,16 +163,16 @@ async fn a_head_has_a_limit() {
 #[tokio::test]
 async fn other_protocols_get_no_answer_and_are_named() {
     let cases: [(&[u8], &str); 4] = [
-        (b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0", "looks like MQTT"),
-        (&[0x16, 3, 1, 2, 0, 1, 0], "looks like TLS"),
+        (b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0", "plain MQTT"),
+        (&[0x16, 3, 1, 2, 0, 1, 0], "TLS handshake"),
         (b"\r\n\r\n\0\r\nQUIT\n\x21\x11", "PROXY"),
-        (&[0xff; 600], "has to connect with WebSocket"),
+        (&[0xff; 600], "non-HTTP data"),
     ];
     for (bytes, says) in cases {
         let (answer, served) = ask_in(bytes, bytes.len(), &WebSocketOptions::default()).await;
         assert_eq!(answer, "");
         let error = served.unwrap_err();
-        assert!(matches!(error, WebSocketError::NotHttp(hint) if hint.contains(says)), "{error}");
+        assert!(matches!(error, WebSocketError::NotHttp { received, .. } if received.contains(says)), "{error}");
     }
 }
 

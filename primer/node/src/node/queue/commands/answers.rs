@@ -17,16 +17,16 @@ use primer_core::queue::{Counts, DeliveryState, Mode, Order, name};
 /// Page of queues.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct QueueList {
-    /// Queues in the order of their names.
+    /// Queues, sorted by name.
     pub queues: Vec<QueueSummary>,
-    /// `after` of the next page, if there is one.
+    /// Value to pass as `after` to get the next page, if there is one.
     pub next: Option<String>,
-    /// Nodes that have not answered.
+    /// Nodes that did not respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
 }
 
-/// Figures of a queue.
+/// Queue statistics.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueueSummary {
@@ -34,44 +34,44 @@ pub struct QueueSummary {
     pub name: String,
     /// Number of messages, including leased ones.
     pub messages: u64,
-    /// Bytes of the messages.
+    /// Total size of the messages in bytes.
     pub bytes: u64,
-    /// True while deliveries are paused.
+    /// Whether delivery is paused.
     pub is_paused: bool,
-    /// True if the messages are on the disk.
+    /// Whether messages are stored on disk.
     pub is_kept: bool,
-    /// Publishing time of the oldest message.
+    /// When the oldest message was published, in Unix milliseconds.
     pub oldest_unix_ms: Option<u64>,
-    /// Consumers of all groups.
+    /// Number of consumers across all groups.
     pub consumers: u64,
-    /// Messages in the queue `$dead/NAME`.
+    /// Number of messages in the dead-letter queue `$dead/NAME`.
     pub dead_letters: u64,
     /// Consumer groups.
     pub groups: Vec<ConsumerGroup>,
-    /// Messages since the start of the queue's leader, by their fate.
+    /// Message counters by outcome, since the queue's leader started.
     pub counts: BTreeMap<String, u64>,
-    /// Node that dispatches the messages, and alone knows the leases.
+    /// Node that dispatches messages and tracks leases.
     #[serde(alias = "home", skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// Nodes that hold all messages.
+    /// Nodes that have a complete replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies_at: Option<Vec<String>>,
-    /// Messages that take room at the node that answers.
+    /// Number of messages stored on the responding node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages_here: Option<u64>,
 }
 
-/// Queue with its definition.
+/// A queue's statistics and definition.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Queue))]
 pub struct QueueDetails {
-    /// Name and figures.
+    /// Name and statistics.
     #[serde(flatten)]
     pub summary: QueueSummary,
-    /// Fields as in `config/queues.toml`.
+    /// Queue settings, as in `config/queues.toml`.
     #[cfg_attr(feature = "openapi", schema(value_type = BTreeMap<String, serde_json::Value>))]
     pub definition: Definition,
-    /// Nodes that have not answered.
+    /// Nodes that did not respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
 }
@@ -82,17 +82,17 @@ pub struct QueueDetails {
 pub struct ConsumerGroup {
     /// Name of the group.
     pub name: String,
-    /// Unfinished messages.
+    /// Number of messages not yet settled.
     pub pending: u64,
-    /// Messages at consumers.
+    /// Number of messages leased to consumers.
     pub leased: u64,
-    /// Delayed messages.
+    /// Number of delayed messages.
     pub waiting: u64,
     /// Number of consumers.
     pub consumers: u64,
-    /// True if the group gets each message at most once.
+    /// Whether the group uses at-most-once delivery.
     pub at_most_once: bool,
-    /// True if the group gets the messages of each key one after another.
+    /// Whether messages with the same key are delivered in order.
     pub by_key: bool,
 }
 
@@ -106,12 +106,12 @@ pub struct RemovedMessages {
     pub messages: u64,
 }
 
-/// State of the deliveries of a queue.
+/// Delivery state of a queue.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct QueuePause {
     /// Name of the queue.
     pub name: String,
-    /// True while deliveries are paused.
+    /// Whether delivery is paused.
     pub is_paused: bool,
 }
 
@@ -119,11 +119,11 @@ pub struct QueuePause {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MovedMessages {
-    /// Name of the source.
+    /// Name of the source queue.
     pub from: String,
-    /// Name of the target, if the request has one.
+    /// Name of the target queue, if one was specified.
     pub to: Option<String>,
-    /// Numbers of messages.
+    /// Message counts by outcome.
     #[serde(flatten)]
     pub counts: Moved,
 }
@@ -142,57 +142,57 @@ pub struct RemovedGroup {
 pub struct BrowsedMessages {
     /// Name of the queue.
     pub name: String,
-    /// Messages in the order of browsing.
+    /// Messages, in the requested order.
     pub messages: Vec<QueuedMessage>,
-    /// `from` of the next page, if there is one.
+    /// Value to pass as `from` to get the next page, if there is one.
     pub next: Option<BrowseFrom>,
-    /// Number of messages that the disk did not return.
+    /// Number of messages that could not be read from disk.
     pub unreadable: usize,
-    /// True if no holder has answered, so that the page has only the messages of this node.
+    /// True if no replica responded, so the page contains only messages stored on this node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
 }
 
-/// Message in a queue.
+/// A message in a queue.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueuedMessage {
     /// Position in the queue.
     pub position: u64,
-    /// Publishing time.
+    /// When the message was published, in Unix milliseconds.
     pub time_unix_ms: u64,
     /// Priority, 0 to 9.
     pub priority: u8,
     /// `ready`, `leased` or `waiting`.
     pub state: String,
-    /// Topic.
+    /// Topic that the message was published to.
     pub topic: String,
-    /// Length of the whole payload.
+    /// Size of the full payload in bytes.
     pub bytes: u64,
-    /// Beginning of the payload, in base64.
+    /// Base64-encoded payload, possibly truncated.
     pub payload: String,
-    /// The same bytes, if they are UTF-8.
+    /// The payload as a string, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
-    /// End of the wait.
+    /// When a waiting message becomes ready, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub due_unix_ms: Option<u64>,
-    /// User properties, each with its name and its value.
+    /// User properties, as name-value pairs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub headers: Vec<[String; 2]>,
     /// Ordering key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Identifier for the detection of duplicates.
+    /// Message ID used for deduplication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Client identifier of the publisher.
+    /// Client ID of the publisher.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publisher: Option<String>,
     /// Content type.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// Topic for a response.
+    /// Response topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_topic: Option<String>,
     /// Origin of a dead letter.
@@ -204,15 +204,15 @@ pub struct QueuedMessage {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeadLetterOrigin {
-    /// Queue that contained the message.
+    /// Original queue of the message.
     pub queue: String,
-    /// Group that gave the message up; empty if the queue did.
+    /// Group that dead-lettered the message, or empty if the queue itself did.
     pub group: String,
     /// `rejected`, `max_deliveries`, `overflow` or `rule`.
     pub reason: String,
     /// Number of deliveries to the group.
     pub deliveries: u32,
-    /// Time at which the message was given up.
+    /// When the message was dead-lettered, in Unix milliseconds.
     pub died_unix_ms: u64,
 }
 
@@ -225,7 +225,7 @@ pub struct QueueTotals {
     pub paused: u64,
     /// Number of messages, including the dead letters.
     pub messages: u64,
-    /// Bytes of the messages.
+    /// Total size of the messages in bytes.
     pub bytes: u64,
     /// Number of dead letters.
     pub dead_letters: u64,
@@ -233,11 +233,11 @@ pub struct QueueTotals {
     pub groups: u64,
     /// Number of consumers.
     pub consumers: u64,
-    /// Messages since the start of each queue's leader, by their fate.
+    /// Message counters by outcome, since each queue's leader started.
     pub counts: BTreeMap<String, u64>,
-    /// Time since the start of the node that answers.
+    /// Uptime of the responding node in milliseconds.
     pub uptime_ms: u64,
-    /// Nodes that have not answered.
+    /// Nodes that did not respond.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
 }

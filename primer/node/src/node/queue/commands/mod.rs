@@ -32,7 +32,7 @@ type Outcome<T> = Result<T, CommandError>;
 
 impl From<QueueError> for CommandError {
     fn from(error: QueueError) -> Self {
-        let message = error.to_string();
+        let message = primer_diagnostic::Diagnostic::from(error.clone());
         match error {
             QueueError::Unknown(_) => Self::not_found(message),
             QueueError::Exists(_) => Self::exists(message),
@@ -91,7 +91,7 @@ async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> Ou
 
 async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Outcome<QueueDetails> {
     if definition.0.is_empty() {
-        return Err("`definition` is missing: an object with what is to change".into());
+        return Err("`definition` must contain at least one setting".into());
     }
     let queue = existing(&node, &name)?;
     queue.redefine(definition.apply(&*queue.definition())?)?;
@@ -137,18 +137,13 @@ async fn move_messages(node: Node, MoveMessages { from, to, max }: MoveMessages)
 /// Returns `None` for dead letters that return to their queues.
 fn target_of_move(node: &Node, from: &str, to: Option<&str>) -> Outcome<Option<Queue>> {
     match to {
-        None if from.starts_with(name::DEAD_OF_LOG) => {
-            Err("`to` is missing: records cannot return to their log, where all groups would get them again. Move \
-                 them to a queue, or consume them where they are"
-                .into())
-        }
-        None if from.starts_with(name::DEAD) => Ok(None),
-        None => Err(format!(
-            "`to` is missing: only the messages of `$dead/NAME` know where they came from, and {from:?} is no queue of \
-             dead letters"
+        None if from.starts_with(name::DEAD_OF_LOG) => Err(CommandError::invalid(
+            "`to` is required: returning records to their log would redeliver them to all groups",
         )
-        .into()),
-        Some(to) if to == from => Err(format!("`to` and `from` are the same queue: {from:?}").into()),
+        .with_hint("move the records to a queue, or consume them from the dead-letter queue")),
+        None if from.starts_with(name::DEAD) => Ok(None),
+        None => Err(format!("`to` is required because {from:?} is not a dead-letter queue").into()),
+        Some(to) if to == from => Err(format!("cannot move messages from queue {from:?} to itself").into()),
         Some(to) if node.backend().knows_queue(to) => Ok(Some(node.queue(to)?)),
         Some(to) => Err(QueueError::Unknown(to.to_owned()).into()),
     }
@@ -156,8 +151,7 @@ fn target_of_move(node: &Node, from: &str, to: Option<&str>) -> Outcome<Option<Q
 
 async fn browse(node: Node, request: BrowseQueue, context: CommandContext) -> Outcome<BrowsedMessages> {
     if let Some(filter) = &request.topic {
-        check_filter(filter)
-            .map_err(|why| format!("`topic` is to be a topic filter, and {filter:?} is none: {why}"))?;
+        check_filter(filter).map_err(|why| format!("invalid `topic` filter {filter:?}: {why}"))?;
     }
     let payload_max = within("payload_max", request.payload_max, PAYLOAD_BYTES_MAX, 0..=PAYLOAD_BYTES_MAX)?;
     let browse = Browse {
@@ -185,7 +179,7 @@ async fn browse(node: Node, request: BrowseQueue, context: CommandContext) -> Ou
 async fn remove_group(node: Node, RemoveGroup { name, group }: RemoveGroup) -> Outcome<RemovedGroup> {
     let queue = existing(&node, &name)?;
     if !queue.info().groups.iter().any(|known| known.name == group) {
-        return Err(CommandError::not_found(format!("the queue {name:?} has no group {group:?}")));
+        return Err(CommandError::not_found(format!("group {group:?} not found in queue {name:?}")));
     }
     queue.group(&group)?.remove();
     settle(&node, &name).await?;

@@ -26,25 +26,25 @@ crate::commands! {
     Reads "stats": GetTotals => QueueTotals;
 }
 
-/// Lists the queues by name.
+/// Lists queues, sorted by name.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ListQueues {
-    /// `next` of the page before.
+    /// Pagination cursor: the `next` value from the previous page.
     pub after: Option<String>,
-    /// Number of queues, 1 to 1,000: 100 by default.
+    /// Maximum number of queues, from 1 to 1,000. Defaults to 100.
     pub limit: Option<usize>,
-    /// Node whose `counts` are wanted, in place of those of the cluster.
+    /// Report `counts` for this node only, instead of the whole cluster.
     pub node: Option<String>,
 }
 
-/// Returns a queue.
+/// Returns a queue's definition and statistics.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GetQueue {
     /// Name of the queue.
     pub name: String,
-    /// Node whose `counts` are wanted, in place of those of the cluster.
+    /// Report `counts` for this node only, instead of the whole cluster.
     pub node: Option<String>,
 }
 
@@ -55,7 +55,7 @@ pub struct GetQueue {
 pub struct CreateQueue {
     /// Name of the queue.
     pub name: String,
-    /// Fields as in `config/queues.toml`. The others come from the closest pattern.
+    /// Queue settings, as in `config/queues.toml`. Omitted settings come from the most specific matching pattern.
     pub definition: Option<DefinitionChanges>,
 }
 
@@ -65,11 +65,11 @@ pub struct CreateQueue {
 pub struct UpdateQueue {
     /// Name of the queue.
     pub name: String,
-    /// At least one field.
+    /// Settings to change. Must not be empty.
     pub definition: DefinitionChanges,
 }
 
-/// Deletes a queue with all messages.
+/// Deletes a queue and all of its messages.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteQueue {
@@ -77,7 +77,7 @@ pub struct DeleteQueue {
     pub name: String,
 }
 
-/// Removes all messages that no consumer holds.
+/// Removes all messages that are not leased to a consumer.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PurgeQueue {
@@ -85,7 +85,7 @@ pub struct PurgeQueue {
     pub name: String,
 }
 
-/// Pauses the deliveries.
+/// Pauses delivery from a queue.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PauseQueue {
@@ -93,7 +93,7 @@ pub struct PauseQueue {
     pub name: String,
 }
 
-/// Resumes the deliveries.
+/// Resumes delivery from a queue.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ResumeQueue {
@@ -105,11 +105,11 @@ pub struct ResumeQueue {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MoveMessages {
-    /// Name of the source.
+    /// Name of the source queue.
     pub from: String,
-    /// Name of the target. Without a target, dead letters return to their queues.
+    /// Name of the target queue. If omitted, dead letters return to their original queues.
     pub to: Option<String>,
-    /// Number of messages: all by default.
+    /// Maximum number of messages to move. Defaults to all.
     pub max: Option<usize>,
 }
 
@@ -119,19 +119,19 @@ pub struct MoveMessages {
 pub struct BrowseQueue {
     /// Name of the queue.
     pub name: String,
-    /// Start and direction, or `next` of the page before: the oldest message by default.
+    /// Where to start, or the `next` value from the previous page. Defaults to the oldest message.
     pub from: Option<BrowseFrom>,
-    /// Number of messages, 1 to 1,000: 20 by default.
+    /// Maximum number of messages, from 1 to 1,000. Defaults to 20.
     pub max: Option<usize>,
-    /// Topic filter that a message has to match.
+    /// Only return messages that match this topic filter.
     pub topic: Option<String>,
-    /// Earliest publishing time, inclusive.
+    /// Only return messages published at or after this time.
     pub since_unix_ms: Option<u64>,
-    /// Latest publishing time, exclusive.
+    /// Only return messages published before this time.
     pub until_unix_ms: Option<u64>,
-    /// Header that a message has to have.
+    /// Only return messages with this header.
     pub header: Option<HeaderFilter>,
-    /// Bytes of each payload: 65,536 by default and at most.
+    /// Truncate payloads to this many bytes. The default and maximum is 65,536.
     pub payload_max: Option<usize>,
 }
 
@@ -141,11 +141,11 @@ pub struct BrowseQueue {
 pub struct HeaderFilter {
     /// Name of the header.
     pub name: String,
-    /// Value of the header: any by default.
+    /// Required header value. If omitted, any value matches.
     pub value: Option<String>,
 }
 
-/// Removes a group with its progress.
+/// Removes a consumer group and its progress.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveGroup {
@@ -159,6 +159,6 @@ pub struct RemoveGroup {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct GetTotals {
-    /// Node whose `counts` are wanted, in place of those of the cluster.
+    /// Report `counts` for this node only, instead of the whole cluster.
     pub node: Option<String>,
 }

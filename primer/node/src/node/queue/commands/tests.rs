@@ -13,19 +13,19 @@ use crate::{
 #[test]
 fn requests_that_are_none_say_what_one_is() {
     for (body, word) in [
-        ("", "no JSON"),
+        ("", "not valid JSON"),
         ("{", "line 1 column 1"),
-        ("[]", "an object"),
-        ("{}", "`commands` is missing"),
-        (r#"{"commands":{}}"#, "a list"),
+        ("[]", "a JSON object"),
+        ("{}", "missing field `commands`"),
+        (r#"{"commands":{}}"#, "an array"),
         (r#"{"commands":[]}"#, "empty"),
         (r#"{"commands":[{"command":"stats"}],"comands":1}"#, "`comands`"),
     ] {
         let why = read(body.as_bytes()).unwrap_err();
-        assert!(why.contains(word), "{body}: {why}");
+        assert!(why.message.contains(word), "{body}: {why}");
     }
     let many = json!({"commands": vec![json!({"command": "stats"}); COMMANDS_MAX + 1]}).to_string();
-    assert!(read(many.as_bytes()).unwrap_err().contains("101 commands"));
+    assert!(read(many.as_bytes()).unwrap_err().message.contains("100 entries, got 101"));
     assert!(read("[".repeat(50_000).as_bytes()).is_err(), "nothing that is nested deeply takes the stack");
 }
 
@@ -59,7 +59,8 @@ fn a_definition_is_changed_field_by_field() {
         (json!({"max_messages": "many"}), ["`max_messages`", "many"]),
         (json!({"priority": 300}), ["`priority`", "300"]),
     ] {
-        let why = change(changes).unwrap_err();
+        let error = change(changes).unwrap_err();
+        let why = format!("{error} {}", error.hint.as_deref().unwrap_or_default());
         assert!(words.iter().all(|word| why.contains(word)), "{why}");
     }
 }

@@ -1,0 +1,100 @@
+//! Tells from the brokers' statistics whether an edited rule works. A rule that loads can still fail on every message.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::site::{FIRST, SECOND, Site};
+
+/// Number of calls without a failure after which a rule counts as working. A call is counted just before its
+/// failure, so a single call proves nothing.
+const CALLS_MIN: u64 = 3;
+
+/// Counters of the rules, by process ID and rule. They survive an edit of the rule, but not a restart of the node.
+#[derive(Debug, Default)]
+pub(crate) struct Snapshot(BTreeMap<(u32, String), Counters>);
+
+#[derive(Debug, Default)]
+struct Counters {
+    calls: u64,
+    failures: u64,
+    last_failure: String,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Health {
+    /// Too few messages have reached the rules.
+    Unknown,
+    Working,
+    Failing {
+        rule: String,
+        error: String,
+    },
+}
+
+impl Snapshot {
+    /// Reads the counters of the running nodes. Each is asked only about itself, so that an outage causes no delay.
+    pub(crate) async fn take(site: &Site) -> Self {
+        let mut snapshot = Self::default();
+        for index in [FIRST, SECOND] {
+            let broker = &site.brokers[index];
+            // A node that does not respond is still starting, and its counters are zero.
+            if let Some(pid) = broker.pid()
+                && let Ok(json) = site.run(index, &format!("rule stats --json --node {}", broker.name)).await
+            {
+                snapshot.add(pid, &serde_json::from_str(&json).unwrap_or_default());
+            }
+        }
+        snapshot
+    }
+
+    fn add(&mut self, pid: u32, stats: &Value) {
+        for (rule, stats) in stats["rules"].as_object().into_iter().flatten() {
+            let by_reason = stats["failures"].as_object().into_iter().flatten();
+            let counters = Counters {
+                calls: stats["calls"].as_u64().unwrap_or(0),
+                failures: by_reason.filter_map(|(_, count)| count.as_u64()).sum(),
+                last_failure: stats["last_failure"].as_str().unwrap_or_default().to_owned(),
+            };
+            self.0.insert((pid, rule.clone()), counters);
+        }
+    }
+
+    /// Judges the calls that were made after `baseline` was taken.
+    pub(crate) fn health_since(&self, baseline: &Self) -> Health {
+        let zero = Counters::default();
+        let mut calls = 0;
+        for (key, now) in &self.0 {
+            let before = baseline.0.get(key).unwrap_or(&zero);
+            if now.failures > before.failures && !now.last_failure.is_empty() {
+                return Health::Failing { rule: key.1.clone(), error: now.last_failure.clone() };
+            }
+            calls += now.calls.saturating_sub(before.calls);
+        }
+        if calls >= CALLS_MIN { Health::Working } else { Health::Unknown }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn snapshot(pid: u32, calls: u64, failures: u64) -> Snapshot {
+        let stats = json!({"calls": calls, "failures": {"error": failures}, "last_failure": "heat.rhai:2: oops"});
+        let mut snapshot = Snapshot::default();
+        snapshot.add(pid, &json!({"rules": {"overheat": stats}}));
+        snapshot
+    }
+
+    #[test]
+    fn health_ignores_calls_before_edit() {
+        let baseline = snapshot(1, 100, 10);
+        let failing = Health::Failing { rule: "overheat".to_owned(), error: "heat.rhai:2: oops".to_owned() };
+        assert_eq!(snapshot(1, 100, 10).health_since(&baseline), Health::Unknown);
+        assert_eq!(snapshot(1, 105, 10).health_since(&baseline), Health::Working);
+        assert_eq!(snapshot(1, 105, 15).health_since(&baseline), failing);
+        assert_eq!(snapshot(2, 1, 1).health_since(&baseline), failing, "a restarted node counts from zero");
+    }
+}
