@@ -112,6 +112,7 @@ fn why_reports_rejected_publishes_by_client_id_or_user() {
     for name in ["DVES_1", "plug", "DVES_1 tasmota/power"] {
         primer(&broker, &format!("why {name}")).printed(1, &["DVES_1", "publish to \"tasmota/power\" was rejected"]);
     }
+    primer(&broker, "why plug tele/2 --publish").printed(1, &["checking \"DVES_2\"", "authorized to publish"]);
     primer(&broker, "why DVES_2").printed(0, &["no problems found", "published 1 message"]);
 }
 
@@ -123,6 +124,14 @@ fn why_reports_rejected_publish_after_disconnect() {
     plug.send(&wire::publish(Version::V311, "tasmota/power", b"1").qos(1, 1).build());
     plug.expect_closed();
     primer(&broker, "why plug").printed(1, &["plug: publish to \"tasmota/power\" was rejected"]);
+}
+
+/// `mosquitto_sub` disconnects when its only subscription is denied.
+#[test]
+fn why_reports_denied_subscription_after_disconnect() {
+    let broker = with_acl(TELEMETRY_ACL);
+    subscriber(&broker, "panel", "cmnd/plug").disconnect();
+    primer(&broker, "why panel").printed(1, &["panel: subscription to \"cmnd/plug\" was rejected"]);
 }
 
 #[test]

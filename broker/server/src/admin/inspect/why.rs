@@ -45,7 +45,7 @@ const STUCK_MS: u64 = 5_000;
 /// Time for which a denial that the ACL would repeat counts as a fault. A sensor may publish only once an hour.
 const DENIAL_CURRENT_MS: u64 = 2 * 3_600_000;
 
-const ACL_HINT: &str = "grant access with `primer acl create`, or edit the ACL file and run `primer reload`";
+const ACL_HINT: &str = "run `primer acl check USER` to list the allowed topics, then fix the topic or add an ACL rule";
 
 /// Question, with the steps so far. A step returns `None` after a fault.
 struct Inquiry<'i> {
@@ -76,7 +76,7 @@ pub(super) enum Match {
 /// it. Blocks, because it can call rules and read all sessions.
 pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -> (Match, Why) {
     let now_ms = hub.plane.clock.now_ms();
-    let candidates = find_clients(hub, name, now_ms);
+    let candidates = find_clients(hub, name, topic, now_ms);
     let (found, client) = candidates.last().map_or((Match::Unknown, name), |(found, client)| (*found, client));
     let is_related =
         |entry: &Entry| entry.incident.client == cut(client) || Some(&*entry.incident.topic) == topic.map(cut);
@@ -84,7 +84,9 @@ pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -
     let mut inquiry = Inquiry { hub, now_ms, client: cut(client), incidents, steps: Vec::new() };
     if client != name {
         let clients: BTreeSet<&str> = candidates.iter().map(|(_, client)| cut(client)).collect();
-        let text = format!("clients of user {:?}: {}", cut(name), list(clients.into_iter().map(str::to_owned)));
+        let clients = list(clients.into_iter().map(str::to_owned));
+        let text =
+            format!("checking {:?}, one of the clients that use the name {:?} ({clients})", cut(client), cut(name));
         inquiry.steps.push(Finding::new(Fine, "user", text, ""));
     }
     let is_ok = inquiry.follow(hub.registry.get(client), topic, publishes).is_some();
@@ -103,7 +105,7 @@ pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -
 }
 
 /// Returns the client with this ID, or else the clients of the user with this name. The best match is last.
-fn find_clients(hub: &Hub, name: &str, now_ms: u64) -> BTreeSet<(Match, String)> {
+fn find_clients(hub: &Hub, name: &str, topic: Option<&str>, now_ms: u64) -> BTreeSet<(Match, String)> {
     let incidents = &hub.diagnostics.incidents;
     let by_id = match hub.registry.get(name) {
         Some(session) if session.lock().is_served_here() => Some(Match::ClientServed),
@@ -116,7 +118,9 @@ fn find_clients(hub: &Hub, name: &str, now_ms: u64) -> BTreeSet<(Match, String)>
     }
     let mut clients = BTreeSet::new();
     for entry in incidents.last(usize::MAX, |entry| entry.incident.user.as_deref() == Some(cut(name))) {
-        let is_rejected = entry.incident.kind == Kind::Refusal && entry.is_within(RECENT_MS, now_ms);
+        let is_relevant = entry.incident.reason == CONNECT_REFUSED
+            || topic.map_or(!entry.incident.topic.starts_with("$CONTROL"), |topic| entry.incident.topic == cut(topic));
+        let is_rejected = entry.incident.kind == Kind::Refusal && is_relevant && entry.is_within(RECENT_MS, now_ms);
         clients.insert((if is_rejected { Match::UserRejected } else { Match::UserSeen }, entry.incident.client));
     }
     for session in hub.registry.all() {
@@ -145,7 +149,7 @@ fn explained(hub: &Hub, entry: &Entry) -> Incident {
                 Action::Write if has_conditions(identity) => {
                     "the client's ACL rules do not allow this QoS or retain flag"
                 }
-                _ => "the ACL now allows this",
+                _ => "access has been granted since then",
             }
             .to_owned()
         });
@@ -216,7 +220,7 @@ impl Inquiry<'_> {
             return None;
         }
         // These come first, because a rejection often makes the client disconnect.
-        self.refused_subscription(session.as_deref())?;
+        self.refused_subscription(session.as_deref(), topic.filter(|_| !publishes))?;
         self.rejected_publish(topic)?;
         let Some(session) = session else { return self.no_session() };
         let identity = self.connection(&session)?;
@@ -339,16 +343,27 @@ impl Inquiry<'_> {
     }
 
     /// Names a refused SUBSCRIBE, unless the client has a subscription. Many clients leave after such a refusal.
-    fn refused_subscription(&mut self, session: Option<&SharedSession>) -> Option<()> {
+    fn refused_subscription(&mut self, session: Option<&SharedSession>, topic: Option<&str>) -> Option<()> {
         let has_none = session.is_none_or(|session| session.lock().subscriptions.filters().len() == 0);
-        let refusal = self.own().map(|one| &one.incident).find(|one| has_none && one.reason == CANNOT_SUBSCRIBE);
-        let Some(Incident { topic, detail, .. }) = refusal else { return Some(()) };
-        self.add(Fault, "subscription", format!("subscription to {topic:?} was rejected: {detail}"), "")
+        let is_current_denial = |entry: &Entry| {
+            let filter = &entry.incident.topic;
+            entry.incident.reason == MAY_NOT_SUBSCRIBE
+                && entry.is_within(DENIAL_CURRENT_MS, self.now_ms)
+                && topic.is_none_or(|topic| filter == topic || topic::matches(split(filter).0, topic))
+                && self.is_still_denied(entry) == Some(true)
+        };
+        let is_wanted = |entry: &&Entry| entry.incident.reason == CANNOT_SUBSCRIBE || is_current_denial(entry);
+        let Some(entry) = self.own().find(is_wanted).filter(|_| has_none) else { return Some(()) };
+        let hint = if entry.denied.is_some() { ACL_HINT } else { "" };
+        let Incident { topic, detail, .. } = explained(self.hub, entry);
+        self.add(Fault, "subscription", format!("subscription to {topic:?} was rejected: {detail}"), hint)
     }
 
     fn no_session(&mut self) -> Option<()> {
         if let Some(last) = self.last_contact() {
             let hint = match self.own().next().map(|one| &one.incident).filter(|one| one.reason == CONNECT_REFUSED) {
+                // The topic of a rejected CONNECT is that of its will.
+                Some(Incident { topic, .. }) if !topic.is_empty() => ACL_HINT,
                 Some(Incident { user, from: Some(from), .. }) => {
                     let user =
                         user.as_ref().map_or("without a user name".to_owned(), |user| format!("as user {user:?}"));
@@ -356,7 +371,7 @@ impl Inquiry<'_> {
                 }
                 Some(_) => "",
                 None => {
-                    "connect the client; messages are queued for an offline client only if its session is persistent"
+                    "connect the client to run the other checks, or test its permissions with `primer acl check USER TOPIC`"
                 }
             };
             return self.add(Fault, "connection", format!("not connected{last}"), hint);
