@@ -39,7 +39,7 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
         (vec![jobs.replace("\"next\":0", "\"next\":4611686018427387904")], vec!["line 2", "below 2^62"]),
         (
             vec![jobs.replace("\"paused\"", "\"definition\":{\"priority\":10},\"paused\"")],
-            vec!["line 2", "priority", "0 to 9"],
+            vec!["line 2", "priority", "between 0 and 9"],
         ),
         (
             vec![jobs.replace("\"paused\"", "\"definition\":{\"what\":10},\"paused\"")],
