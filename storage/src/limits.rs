@@ -254,6 +254,11 @@ pub(crate) const SPARSE_SHARE: u64 = 8;
 /// the worst write amplification of a compaction.
 pub(crate) const GARBAGE_SHARE: u64 = 8;
 
+/// Bytes that eviction and compaction process for each byte committed to the last free segment. If only one eighth of
+/// each segment can be evicted, selecting three segments' worth of victims and compacting one takes 32 segments of
+/// work. Twice that leaves a margin for the round trips to the owner.
+pub(crate) const URGENT_CLEAN_PACE: u64 = 8 * GARBAGE_SHARE;
+
 /// Bytes that cleaning moves in one commit.
 pub const CLEAN_BYTES: usize = 512 << 10;
 

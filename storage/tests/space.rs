@@ -11,7 +11,7 @@ use crate::sim::{
     Error, Fault, SimDisk, What,
     drive::{Driver, open, small},
 };
-use primer_storage::{EvictionRequest, EvictionTerms, Holder, LoadedMessage, Options, QueueId, Want};
+use primer_storage::{EvictionRequest, EvictionTerms, Holder, LoadedMessage, Options, QueueId, Store, Want};
 
 fn options() -> Options {
     Options { evicts: false, ..small() }
@@ -198,6 +198,44 @@ fn expired_messages_are_removed_without_eviction() {
     driver.expires_steady_ms = Some(500);
     (0..300).for_each(|_| flood(&mut driver, &terms(queue), 0));
     assert!(driver.model().queues[&queue].messages.contains_key(&0));
+}
+
+/// Regression: the selection of victims fell behind a writer that was never idle, and messages were rejected.
+#[test]
+#[ignore = "slow"]
+fn eviction_keeps_up_with_continuous_commits() {
+    const SMALL_USERS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    let mut driver = Driver::without_threads(&SimDisk::new(), &Options { budget_bytes: 66 << 20, ..small() });
+    let queue = driver.define();
+    for round in 0..200 {
+        // Victims are sparse, so the selection has to read several segments to free one.
+        for index in 0..300 {
+            driver.user = if index % 8 < 5 { SMALL_USERS[index / 8 % 8] } else { "flood" };
+            driver.expires_steady_ms = (index % 8 == 1).then_some(500);
+            driver.message(&[queue], 3_000);
+        }
+        commit_without_idling(&mut driver, round);
+        match driver.store.take_eviction_request() {
+            Some(EvictionRequest::Remove(victims)) => {
+                let removed = victims.expired.values().chain(victims.evicted.values());
+                removed.flat_map(|positions| positions.numbers()).for_each(|position| driver.gone(queue, position));
+                commit_without_idling(&mut driver, round);
+                driver.store.evicted();
+            }
+            Some(EvictionRequest::Holders) => driver.store.set_holders(terms(queue)),
+            None => {}
+        }
+    }
+}
+
+/// Runs the writer until the draft is durable, and no longer.
+fn commit_without_idling(driver: &mut Driver, round: u32) {
+    let commit = driver.hand_over(Store::submit);
+    let outcome = (0..100_000).find_map(|_| {
+        driver.slow_step(Duration::from_millis(1));
+        driver.store.outcome(commit)
+    });
+    assert_eq!(outcome, Some(true), "commit {round} was rejected: {:?}", driver.store.stats());
 }
 
 /// Regression: segments that were more than half live were never compacted, so consumed traffic pushed a backlog out.

@@ -46,7 +46,7 @@ use crate::{
     },
     limits::{
         CLEAN_STEPS, FORECAST_INTERVAL, GARBAGE_SHARE, IDLE_COMMIT, PIGGYBACK_INTERVAL, RETRY_PAUSE, ROOM_TIMEOUT,
-        SEGMENTS_RESERVED, WALK_BYTES,
+        SEGMENTS_RESERVED, URGENT_CLEAN_PACE, WALK_BYTES,
     },
     recover::Recovered,
     stats::{Cause, Stats, forecast::Forecast, wear::WearMeter},
@@ -314,8 +314,10 @@ impl Writer {
         for _ in 0..=2 * written_bytes / WALK_BYTES as u64 {
             self.scrubber.summarize(&mut self.stream, &self.cleaner);
         }
-        // Freeing a byte at the disk limit can take several bytes of reading and moving.
-        for _ in 0..CLEAN_STEPS as u64 + GARBAGE_SHARE * written_bytes / WALK_BYTES as u64 {
+        // Freeing a byte at the disk limit can take several bytes of reading and moving. Waiting publishers still add
+        // one batch after each commit, so in the last segment this work must outpace them even in the worst case.
+        let pace = if self.stream.is_making_room() { URGENT_CLEAN_PACE } else { GARBAGE_SHARE };
+        for _ in 0..CLEAN_STEPS as u64 + pace * written_bytes / WALK_BYTES as u64 {
             if self.evictor.has_work(&self.stream) {
                 self.evict();
             }

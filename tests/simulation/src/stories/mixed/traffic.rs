@@ -142,9 +142,9 @@ impl Devices {
             }
             for device in &mut self.devices {
                 while let Some(packet) = device.connection.next() {
-                    let Packet::Ack { pid, reason, .. } = packet else { panic!("unexpected packet {packet:?}") };
+                    let Packet::Ack { pid, reason, props, .. } = packet else { panic!("unexpected {packet:?}") };
                     let publish = device.in_flight.remove(&pid).unwrap();
-                    assert!(reason < 0x80, "publish to {publish} was rejected with {reason:#x}");
+                    assert!(reason < 0x80, "publish to {publish} was rejected with {reason:#x}: {props:?}");
                 }
             }
             is_done(&self.devices).then_some(())
