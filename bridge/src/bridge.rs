@@ -125,11 +125,6 @@ pub(crate) fn pause_after(topics: usize) -> Option<Duration> {
     (topics >= REPLAY_SMALL_MAX).then_some(pause.min(REPLAY_PAUSE_MAX))
 }
 
-/// Formats a diagnostic for a status field, which has no separate place for a hint.
-pub(crate) fn with_inline_hint(Diagnostic { message, hint }: &Diagnostic) -> String {
-    hint.as_ref().map_or_else(|| message.clone(), |hint| format!("{message} (hint: {hint})"))
-}
-
 impl Bridge {
     pub(crate) fn new(name: &str, broker: &Bridging, orders: Orders, dialer: Dialer, changed: Arc<Notify>) -> Self {
         Self {

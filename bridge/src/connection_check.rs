@@ -6,12 +6,12 @@ use std::{
     time::Duration,
 };
 
-use primer_diagnostic::Diagnostic;
+use primer_diagnostic::{Diagnostic, with_inline_hint};
 use primer_dial::Server;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    bridge::{Bridge, with_inline_hint},
+    bridge::Bridge,
     endpoint::Remote,
     handshake::{self, Caller},
     plan::Plan,

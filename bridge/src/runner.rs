@@ -2,7 +2,7 @@
 
 use std::{future::pending, hash::BuildHasher, sync::Arc, time::Duration};
 
-use primer_diagnostic::Diagnostic;
+use primer_diagnostic::{Diagnostic, with_inline_hint};
 use primer_mqtt::codec::packet::QoS;
 use tokio::{
     sync::watch,
@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    bridge::{Bridge, LinkState, Orders, RunRequest, with_inline_hint},
+    bridge::{Bridge, LinkState, Orders, RunRequest},
     handshake::{Caller, Dialect, Opened},
     limits::{DRAIN, FAILBACK},
     link::{Closing, Link, Memory},

@@ -13,11 +13,11 @@ use primer_broker::{
     diagnostics::model::{Finding, Severity},
 };
 use primer_core::humanize::span;
-use primer_diagnostic::Diagnostic;
+use primer_diagnostic::{Diagnostic, with_inline_hint};
 use tokio::time::Instant;
 
 use crate::{
-    bridge::{Orders, RunRequest, with_inline_hint},
+    bridge::{Orders, RunRequest},
     definition::MqttVersion,
     outbox::LaneSpec,
     status::{BridgeStatus, LaneStatus, Phase},

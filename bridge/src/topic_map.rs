@@ -193,7 +193,7 @@ mod tests {
             [("b/+/#", "more wildcards"), ("{0}", "more wildcards"), ("b#", "{1}"), ("", "must not be empty")]
         {
             assert!(
-                crate::bridge::with_inline_hint(&TopicMap::new("a/#", Some(to)).unwrap_err()).contains(words),
+                primer_diagnostic::with_inline_hint(&TopicMap::new("a/#", Some(to)).unwrap_err()).contains(words),
                 "{to}"
             );
         }

@@ -201,9 +201,6 @@ fn check_name(key: &str, example: &impl Serialize) -> Result<(), Diagnostic> {
     if known.contains(&key) {
         return Ok(());
     }
-    if let Some(new) = primer_core::renamed_settings::setting(key).filter(|new| known.contains(new)) {
-        return Err(format!("setting was renamed to `{new}`").into());
-    }
     // mosquitto has many of these keys with a prefix.
     let bare = key.trim_start_matches("bridge_").trim_start_matches("remote_");
     Err(match nearest(bare, known.iter().copied()) {

@@ -112,6 +112,8 @@ impl fmt::Display for Faults {
 pub(crate) struct Problems {
     pub(crate) faults: Vec<Problem>,
     pub(crate) warnings: Vec<Problem>,
+    /// True if a table was skipped because its name is unknown. Any setting that seems to be missing may be in it.
+    pub(crate) has_unknown_table: bool,
 }
 
 impl Problems {

@@ -103,7 +103,7 @@ mod tests {
             ),
             ("[queues.a]\nmesages_max = 7", &["q.toml:2", "a.mesages_max", "max_messages"]),
             ("[queues.a]\n\nmax_messages = \"many\"", &["q.toml:3", "many", "a.max_messages"]),
-            ("[queues.a]\nttl_ms = \"1h\"", &["q.toml:2", "renamed to `ttl`"]),
+            ("[queues.a]\nttl_ms = \"1h\"", &["q.toml:2", "queues.a.ttl_ms: unknown setting"]),
             ("[queues.a]\nttl = 5\npriority = 10", &["q.toml:3: queues.a.priority: must be between 0 and 9, got 10"]),
             ("[queues.a]\nbind = [\"x/#/y\"]", &["q.toml:2", "x/#/y"]),
             ("\n[queues.\"a//b\"]", &["q.toml:2: queues.\"a//b\": ", "contain \"//\""]),

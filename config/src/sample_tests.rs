@@ -126,7 +126,8 @@ fn wrapped(text: &str) -> Vec<String> {
 /// Returns the words or the range that a key allows, without examples: the file has its own.
 fn bounds(key: &Key) -> Option<&str> {
     let allowed = split_example(&key.allowed).0;
-    (key.form == Form::Word || allowed.contains(" from ") || allowed.contains(" at least ")).then_some(allowed)
+    let is_range = allowed.contains(" from ") || allowed.contains(" at least ");
+    (matches!(key.form, Form::Word | Form::Integer) || is_range).then_some(allowed)
 }
 
 #[test]

@@ -388,6 +388,25 @@ fn each_fault_is_a_line_with_its_place_and_what_is_allowed() {
     ]);
 }
 
+/// Regression: the settings in the skipped table were also reported as missing.
+#[test]
+fn misspelled_table_causes_only_one_error() {
+    assert_faults(&[
+        ("[acess]\nusers = ['a:b']\n[listeners.tcp.a]\nallow_anonymous = false", "acess: unknown table"),
+        ("[storag]\ndirectory = 'dir'\n[access]\nallow_anonymous = false", "storag: unknown table"),
+        ("[listener.tcp.a]\n[listeners.tcp.default]\nenabled = false", "listener: unknown table"),
+        ("[listeners.tpc.a]\nallow_anonymous = true\n[access]\nallow_anonymous = false", "unknown listener type"),
+    ]);
+}
+
+#[test]
+fn voters_must_be_three_or_five() {
+    assert_faults(&[("[cluster]\nvoters = 4", "primer.toml:2: cluster.voters: must be 3 or 5, got 4")]);
+    for voters in [3, 5] {
+        load_text(&format!("[cluster]\nvoters = {voters}"));
+    }
+}
+
 #[test]
 fn what_does_not_go_together_is_a_fault() {
     assert_faults(&[

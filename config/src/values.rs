@@ -5,6 +5,7 @@ use std::{fmt, marker::PhantomData, net::IpAddr, ops::Deref, path::PathBuf, time
 use ipnet::IpNet;
 use primer_broker::{cluster, options::Quota};
 use primer_core::quantity::{count_text, size, size_text, time, time_text};
+use primer_diagnostic::with_inline_hint;
 use primer_login::ServiceUrl;
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
@@ -22,6 +23,8 @@ pub(crate) type Size<const MIN: u64, const MAX: u64 = { u64::MAX }> = Valid<Size
 pub(crate) type Time<const MIN: u64, const MAX: u64> = Valid<TimeSyntax<MIN, MAX, 1>>;
 /// Time in whole seconds, between two numbers of milliseconds.
 pub(crate) type Seconds<const MIN: u64, const MAX: u64> = Valid<TimeSyntax<MIN, MAX, 1000>>;
+/// Number of log voters: 3 or 5.
+pub(crate) type Voters = Valid<VotersSyntax>;
 pub(crate) type Text = Valid<TextSyntax>;
 pub(crate) type TopicLevel = Valid<TopicLevelSyntax>;
 pub(crate) type UrlPath = Valid<UrlPathSyntax>;
@@ -161,6 +164,24 @@ impl<const MIN: u64, const MAX: u64> Syntax for CountSyntax<MIN, MAX> {
 
     fn parse(given: &Value) -> Result<u64, Refusal> {
         within(given.as_integer().map(i128::from), MIN, MAX)
+    }
+}
+
+pub(crate) struct VotersSyntax;
+
+impl Syntax for VotersSyntax {
+    type Parsed = u64;
+    const FORM: Form = Form::Integer;
+
+    fn allowed() -> String {
+        "3 or 5".to_owned()
+    }
+
+    fn parse(given: &Value) -> Result<u64, Refusal> {
+        match within(given.as_integer().map(i128::from), 3, 5)? {
+            4 => Err(Refusal::OutOfRange),
+            voters => Ok(voters),
+        }
     }
 }
 
@@ -621,8 +642,7 @@ fn pair(first: &str, second: &str) -> Option<(String, String)> {
 }
 
 fn check_unpublished(secret: &cluster::Secret) -> Result<(), Refusal> {
-    let hint = |error| primer::Hint::hint(&error).map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
-    secret.check_unpublished().map_err(|error| Refusal::Because(format!("{error}{}", hint(error))))
+    secret.check_unpublished().map_err(|error| Refusal::Because(with_inline_hint(&error.into())))
 }
 
 #[cfg(test)]

@@ -69,6 +69,15 @@ impl From<&str> for Diagnostic {
     }
 }
 
+/// Formats `MESSAGE (hint: HINT)`, for places that have no separate field for the hint, such as an MQTT Reason String.
+#[must_use]
+pub fn with_inline_hint(Diagnostic { message, hint }: &Diagnostic) -> String {
+    match hint {
+        Some(hint) => format!("{message} (hint: {hint})"),
+        None => message.clone(),
+    }
+}
+
 /// A typed error that can advise the user. Converting it into a [`Diagnostic`] keeps the hint.
 pub trait Hint: Error {
     /// Returns what the user can do about the error, if there is any advice.
@@ -159,5 +168,12 @@ mod tests {
         let result: Result<(), Diagnostic> = Err(OpenError(io::Error::other("bad sector")).into());
         let expected = Diagnostic::new("failed to start: failed to open store: bad sector").with_hint("check the disk");
         assert_eq!(result.context("failed to start"), Err(expected));
+    }
+
+    #[test]
+    fn inline_hint_is_appended_if_present() {
+        let error = Diagnostic::new("disk is full");
+        assert_eq!(with_inline_hint(&error), "disk is full");
+        assert_eq!(with_inline_hint(&error.with_hint("free some space")), "disk is full (hint: free some space)");
     }
 }

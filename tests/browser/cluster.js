@@ -113,6 +113,6 @@ play({
     await tab.press('Remove node');
     assert.match(tab.question, /^Permanently remove gate-2/);
     await tab.go('cluster');
-    await tab.shows(/All 2 nodes/);
+    await tab.shows(/Both nodes/);
   },
 });

@@ -1,9 +1,10 @@
 //! The end of a link: its reasons, and the ways to close it in good order.
 
+use primer_diagnostic::with_inline_hint;
 use primer_mqtt::{ReasonCode, Violation};
 use tokio::time::Instant;
 
-use crate::{bridge::with_inline_hint, handshake::in_keys, limits::DRAIN};
+use crate::{handshake::in_keys, limits::DRAIN};
 
 /// Reason for the end of a link.
 #[derive(Debug)]

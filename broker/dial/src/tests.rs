@@ -38,8 +38,7 @@ async fn say(link: &mut Link, text: &[u8]) -> Vec<u8> {
 
 /// Renders an error together with its hint.
 pub(crate) fn with_hint(error: impl Into<Diagnostic>) -> String {
-    let Diagnostic { message, hint } = error.into();
-    format!("{message}{}", hint.map(|hint| format!(" (hint: {hint})")).unwrap_or_default())
+    primer_diagnostic::with_inline_hint(&error.into())
 }
 
 async fn refused(server: &Server) -> String {

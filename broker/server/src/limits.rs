@@ -76,6 +76,9 @@ pub(crate) const CERTIFICATE_LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// Days before the expiry of a certificate from which an alarm is raised.
 pub(crate) const CERTIFICATE_DAYS_WARNED: i64 = 14;
 
+/// Maximum number of client certificates whose expiry is tracked.
+pub(crate) const CLIENT_CERTIFICATES_MAX: usize = 1_024;
+
 /// Maximum number of log lines per second about denied requests.
 pub(crate) const DENIALS_A_SECOND_MAX: u32 = 10;
 

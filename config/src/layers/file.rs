@@ -114,7 +114,10 @@ impl<'a> FileReader<'a> {
                 "bridges" => self.layer.bridges.extend(bridges::read(self.file, self.text, value, self.problems)),
                 "listeners" => self.listeners(key, value),
                 _ if schema::section(name).is_some() => self.section(name, key, value),
-                _ => self.fault(key.span(), name, unknown_names::table(name)),
+                _ => {
+                    self.problems.has_unknown_table = true;
+                    self.fault(key.span(), name, unknown_names::table(name));
+                }
             }
         }
     }
@@ -139,6 +142,7 @@ impl<'a> FileReader<'a> {
         for (key, value) in transports {
             let name = key.get_ref().as_ref();
             let Some(transport) = Transport::named(name) else {
+                self.problems.has_unknown_table = true;
                 self.fault(key.span(), &format!("listeners.{name}"), unknown_names::transport(name));
                 continue;
             };

@@ -1,6 +1,5 @@
 //! Messages for unknown names, with suggestions.
 
-use primer_core::renamed_settings;
 use primer_diagnostic::Diagnostic;
 
 use crate::{
@@ -34,9 +33,6 @@ pub(super) fn table(name: &str) -> Diagnostic {
 
 /// Returns the message for an unknown key of a table.
 pub(super) fn key(table: &str, name: &str) -> Diagnostic {
-    if let Some(new) = renamed_settings::setting(name) {
-        return format!("setting was renamed to `{new}`").into();
-    }
     let own = section(table).map_or(&[][..], |section| &section.keys);
     if let Some(meant) = nearest(name, own.iter().map(|key| key.name)) {
         return did_you_mean("unknown setting", format!("{table}.{meant}"));

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use primer_access::{Acl, DynamicSecurity, Passwords};
-use primer_diagnostic::Diagnostic;
+use primer_diagnostic::{Diagnostic, with_inline_hint};
 
 use super::{
     convert::{boolean, path},
@@ -177,8 +177,8 @@ fn check_file(key: &str, line: &Line, checks_names: bool, machine: &dyn Machine,
         _ => DynamicSecurity::parse(text.as_bytes()).err().map(Diagnostic::from),
     };
     if let Some(fault) = fault {
-        let hint = fault.hint.as_ref().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
-        report.different(&line.origin, line.key(), format!("Primer will not start with this file: {fault}{hint}"));
+        let fault = with_inline_hint(&fault);
+        report.different(&line.origin, line.key(), format!("Primer will not start with this file: {fault}"));
     }
     let is_of_2_1 = text.contains("\"changeIndex\"");
     if key == "dynamic_security_file" && !is_of_2_1 && (text.contains("%u") || text.contains("%c")) {

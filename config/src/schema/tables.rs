@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::values::{
     Addresses, Claims, ClusterSecret, Count, File, Filters, Folder, Hosts, Join, Names, NewPath, Password, Quotas,
-    Seconds, Size, Text, Time, TopicLevel, Url, Users,
+    Seconds, Size, Text, Time, TopicLevel, Url, Users, Voters,
 };
 
 // The bounds of times are milliseconds.
@@ -449,11 +449,11 @@ pub(crate) struct Cluster {
     /// - Example: `"10s"`
     /// - Needs a restart.
     pub(crate) failover_timeout: Option<Time<{ 3 * SECOND }, HOUR>>,
-    /// Number of voting nodes for logs: 3 or 5. Use the same value on all nodes.
+    /// Number of voting nodes for logs. Use the same value on all nodes.
     ///
     /// - Needs a restart.
     #[config(default = 3)]
-    pub(crate) voters: Count<3, 5>,
+    pub(crate) voters: Voters,
     /// Run as a witness, which votes for logs but does not accept messages.
     ///
     /// - Needs a restart.

@@ -12,7 +12,8 @@ use crate::{
     schema::{Form, Transport, named_keys},
 };
 
-pub(super) fn run(loaded: Loaded<'_>, machine: &dyn Machine, problems: &mut Problems) {
+/// Runs the checks that only depend on a single setting or listener.
+pub(super) fn run_local(loaded: Loaded<'_>, machine: &dyn Machine, problems: &mut Problems) {
     let of_listeners = loaded.listeners.iter().flat_map(|listener| listener_keys(listener.transport, &listener.name));
     for name in named_keys().map(|(name, _)| name).chain(of_listeners) {
         let faults = loaded.effective.get(&name).map(|entry| missing_files(entry, machine));
@@ -23,6 +24,10 @@ pub(super) fn run(loaded: Loaded<'_>, machine: &dyn Machine, problems: &mut Prob
     for listener in loaded.listeners {
         check_listener(loaded, listener, problems);
     }
+}
+
+/// Runs the checks that depend on the configuration as a whole.
+pub(super) fn run_global(loaded: Loaded<'_>, problems: &mut Problems) {
     if loaded.listeners.is_empty() && !problems.has("listeners") {
         let says = hinted("all listeners are disabled", "remove `enabled = false` from at least one listener");
         problems.fault(&Origin::Default, "listeners", says);

@@ -165,10 +165,14 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
     let tables = effective.tables();
     let listeners = effective.enabled_listeners();
     let loaded = Loaded { tables: &tables, listeners: &listeners, effective: &effective };
-    checks::run(loaded, machine, &mut problems);
-    http::check(loaded, &mut problems);
-    login::check(loaded, &mut problems);
-    devices::check(loaded, &mut problems);
+    checks::run_local(loaded, machine, &mut problems);
+    // These checks would report the settings of a misspelled table as missing.
+    if !problems.has_unknown_table {
+        checks::run_global(loaded, &mut problems);
+        http::check(loaded, &mut problems);
+        login::check(loaded, &mut problems);
+        devices::check(loaded, &mut problems);
+    }
     if !problems.faults.is_empty() {
         return Err(Faults(problems.faults));
     }

@@ -4,7 +4,7 @@
 //! comes on `/provision/response`.
 
 use primer_access::device_secret::looks_like_secret;
-use primer_diagnostic::{Diagnostic, Hint};
+use primer_diagnostic::{Diagnostic, Hint, with_inline_hint};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -165,8 +165,7 @@ pub fn response(result: Result<(&str, &str), &ClaimError>) -> Vec<u8> {
         Err(error) => {
             let status = if *error == ClaimError::NotFound { "NOT_FOUND" } else { "FAILURE" };
             // ThingsBoard's response format has no field for a hint.
-            let hint = error.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
-            json!({"status": status, "errorMsg": format!("{error}{hint}")})
+            json!({"status": status, "errorMsg": with_inline_hint(&error.clone().into())})
         }
     };
     answer.to_string().into_bytes()

@@ -7,7 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use primer_core::row::{Reader, Writer};
+use primer_core::{
+    row::{Reader, Writer},
+    text::truncated,
+};
 use primer_diagnostic::Diagnostic;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -95,7 +98,8 @@ impl Registration {
         match texts.find(|text| !is_text(text, DEVICE_TEXT_BYTES_MAX)) {
             Some(text) => Err(format!(
                 "user names, groups and tags must be 1 to {DEVICE_TEXT_BYTES_MAX} bytes long with no control \
-                 characters, got {text:.40?}"
+                 characters, got {:?}",
+                truncated(text, 40)
             )
             .into()),
             None => Ok(()),
@@ -173,5 +177,12 @@ mod tests {
         for len in 0..row.len() {
             assert_eq!(Registration::decode(&row[..len]).secret, Some(SecretHash([0; 32])), "{len}");
         }
+    }
+
+    #[test]
+    fn oversized_group_is_truncated_in_error() {
+        let registration = Registration { groups: vec!["x".repeat(10_000)], ..Registration::default() };
+        let message = registration.check().unwrap_err().message;
+        assert!(message.ends_with(&format!("got \"{}…\"", "x".repeat(40))), "{message}");
     }
 }

@@ -21,7 +21,7 @@ use primer_devices::{
     registration::is_id,
     sparkplug,
 };
-use primer_diagnostic::{Diagnostic, Hint};
+use primer_diagnostic::{Diagnostic, with_inline_hint};
 
 use crate::{
     certificates::CertificateAuthority, claims::Claims, limits::PROVISION_S, options::RegistryOptions,
@@ -74,8 +74,8 @@ impl Service {
         match &result {
             Ok((name, _)) => self.host.note_change(identity, &format!("claim {name}")),
             Err(error) => {
-                let hint = error.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
-                self.host.note_refusal(identity, &format_args!("device provisioning failed: {error}{hint}"));
+                let error = with_inline_hint(&error.clone().into());
+                self.host.note_refusal(identity, &format_args!("device provisioning failed: {error}"));
             }
         }
         let host = self.host.clone();

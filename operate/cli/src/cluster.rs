@@ -325,6 +325,7 @@ fn ready(target: &Target, node: Option<String>) -> anyhow::Result<()> {
 fn only_here(count: usize) -> String {
     match count {
         0 => String::new(),
+        1 => "1 message in a local queue is not replicated\n".to_owned(),
         _ => format!("{count} messages in local queues are not replicated\n"),
     }
 }
@@ -348,7 +349,7 @@ fn heals(Heals { heals, missing }: &Heals) -> String {
         row.extend(counts.map(|count| count.to_string()));
         table.row(row);
         for (queue, count) in &heal.merged_by_queue {
-            notes.push_str(&format!("{id}: merged {count} messages into queue {queue:?}\n"));
+            notes.push_str(&format!("{id}: merged {} into queue {queue:?}\n", units::count_of(count, "message")));
         }
         for conflict in &heal.changed_on_both_sides {
             notes.push_str(&format!("{id}: conflicting change: {}\n", plain(&conflict.to_string())));

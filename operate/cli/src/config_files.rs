@@ -17,20 +17,20 @@ use primer_broker::{
     },
 };
 use primer_config::Settings;
-use primer_diagnostic::Diagnostic;
+use primer_diagnostic::{Diagnostic, with_inline_hint};
 use rustix::fs::{Access, access};
 
 use crate::{bridge, report, serve};
 
 /// Returns all faults, each as a line.
 pub(crate) fn faults(settings: &Settings) -> Vec<String> {
-    let describe = |error| report::inline(report::diagnose(&error));
+    let describe = |error| with_inline_hint(&report::diagnose(&error));
     let mut faults = Vec::new();
     let mut seen = BTreeSet::new();
     for listener in settings.broker.listeners.iter().filter(|listener| seen.insert(&listener.name)) {
         let alpn = if listener.websocket.is_some() { ALPN_HTTP } else { ALPN_MQTT };
         if let Some(Err(error)) = listener.tls.as_ref().map(|tls| Tls::load(tls, alpn)) {
-            faults.push(report::inline(Diagnostic::from(error).context(format!("listener {:?}", listener.name))));
+            faults.push(with_inline_hint(&Diagnostic::from(error).context(format!("listener {:?}", listener.name))));
         }
     }
     if let Err(error) = serve::guard(&settings.access, &primer_login::HookMemory::default()) {
@@ -40,7 +40,7 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
     #[cfg(feature = "http")]
     if settings.http.bind.is_some() {
         let tls = settings.http.tls.as_ref().and_then(|tls| Tls::load(tls, ALPN_HTTP).err());
-        faults.extend(tls.map(|error| report::inline(Diagnostic::from(error).context("http"))));
+        faults.extend(tls.map(|error| with_inline_hint(&Diagnostic::from(error).context("http"))));
         faults.extend(serve::http::policy(settings, settings).err().map(describe));
     }
     faults.extend(bridge::files::faults(settings));

@@ -18,6 +18,7 @@ use primer_dump::{Dumped, Packed, Progress, Restored, Secrets, Source};
 use crate::{
     data_dir::{budget, budget_bytes, leave_to_owner},
     report,
+    units::count_of,
 };
 
 /// Exit code of a dump or a backup that lacks damaged parts of the store, or nodes.
@@ -137,12 +138,19 @@ pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
         let Restored { sessions_kept, queues_kept, tables_kept, rows_kept, messages_kept, .. } = restored;
         let Restored { sessions_replaced, tables_replaced, rows_replaced, queues_united, .. } = restored;
         eprintln!(
-            "kept {sessions_kept} sessions, {queues_kept} queues, {tables_kept} tables, {rows_kept} rows and \
-             {messages_kept} messages"
+            "kept {}, {}, {}, {} and {}",
+            count_of(sessions_kept, "session"),
+            count_of(queues_kept, "queue"),
+            count_of(tables_kept, "table"),
+            count_of(rows_kept, "row"),
+            count_of(messages_kept, "message")
         );
         eprintln!(
-            "replaced {sessions_replaced} sessions, {tables_replaced} tables and {rows_replaced} rows, appended \
-             messages to {queues_united} queues"
+            "replaced {}, {} and {}, appended messages to {}",
+            count_of(sessions_replaced, "session"),
+            count_of(tables_replaced, "table"),
+            count_of(rows_replaced, "row"),
+            count_of(queues_united, "queue")
         );
     }
     if !restored.missing_nodes.is_empty() {
@@ -151,8 +159,8 @@ pub(crate) fn restore(arguments: Restore) -> anyhow::Result<ExitCode> {
     }
     if restored.left_out > 0 {
         report::warning(format!(
-            "backup is missing {} records that were corrupt in the original store",
-            restored.left_out
+            "backup is missing {} due to corruption in the original store",
+            count_of(restored.left_out, "record")
         ));
     }
     Ok(ExitCode::SUCCESS)
@@ -192,9 +200,13 @@ impl Shown {
         let mib = done.bytes as f64 / f64::from(1 << 20);
         let Progress { sessions, queues, tables, rows, messages, .. } = done;
         format!(
-            "{} {sessions} sessions, {queues} queues, {tables} tables, {rows} rows, {messages} messages: \
-             {mib:.1} MiB in {seconds:.1} s, {:.1} MiB/s",
+            "{} {}, {}, {}, {}, {}: {mib:.1} MiB in {seconds:.1} s, {:.1} MiB/s",
             self.did,
+            count_of(sessions, "session"),
+            count_of(queues, "queue"),
+            count_of(tables, "table"),
+            count_of(rows, "row"),
+            count_of(messages, "message"),
             mib / seconds.max(0.001)
         )
     }

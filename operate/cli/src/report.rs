@@ -36,14 +36,6 @@ pub(crate) fn render(level: &str, Diagnostic { message, hint }: &Diagnostic) -> 
     }
 }
 
-/// Returns `MESSAGE (hint: HINT)`, for places that have no separate field for the hint.
-pub(crate) fn inline(diagnostic: impl Into<Diagnostic>) -> String {
-    match diagnostic.into() {
-        Diagnostic { message, hint: Some(hint) } => format!("{message} (hint: {hint})"),
-        Diagnostic { message, hint: None } => message,
-    }
-}
-
 /// Returns the message of an error with all its causes, and the outermost hint.
 pub(crate) fn diagnose(error: &anyhow::Error) -> Diagnostic {
     // A value passed to `context` can only be found through the error itself, not through its chain.

@@ -12,7 +12,7 @@ use primer_broker::storage::{self, Checked, FileCheck, Folder};
 use primer_dump::Survey;
 use serde_json::{Value, json};
 
-use crate::report;
+use crate::{report, units::count_of};
 
 /// Exit code of a check that could not be completed.
 const NOT_CHECKED: u8 = 2;
@@ -109,8 +109,13 @@ fn check_json(checked: &Checked, survey: Option<&Survey>, is_sound: bool) -> Val
 fn print_check(checked: &Checked, survey: Option<&Survey>, is_sound: bool) {
     for file in &checked.files {
         let FileCheck { name, bytes, rows, messages, problems, told } = file;
-        let says = if *problems == 0 { "ok".to_owned() } else { format!("CORRUPT, {problems} problems") };
-        println!("{name}  {bytes} bytes, {rows} rows, {messages} messages: {says}");
+        let says = if *problems == 0 { "ok".to_owned() } else { format!("CORRUPT, {}", count_of(problems, "problem")) };
+        println!(
+            "{name}  {}, {}, {}: {says}",
+            count_of(bytes, "byte"),
+            count_of(rows, "row"),
+            count_of(messages, "message")
+        );
         told.iter().for_each(|problem| println!("  {problem}"));
         if *problems > told.len() as u64 {
             println!("  and {} more", problems - told.len() as u64);
@@ -123,13 +128,13 @@ fn print_check(checked: &Checked, survey: Option<&Survey>, is_sound: bool) {
         .for_each(|name| println!("{name}  corrupt file that was set aside earlier; safe to delete"));
     checked.unfinished.iter().for_each(|name| println!("{name}  incomplete file; safe to delete"));
     if let Some(survey) = survey {
-        println!("{} sessions, {} live messages", survey.sessions, survey.messages);
+        println!("{}, {}", count_of(survey.sessions, "session"), count_of(survey.messages, "live message"));
     }
     let damaged = survey.map_or(0, |survey| survey.records_damaged);
     match (is_sound, damaged) {
         (true, _) => println!("ok"),
         (false, 0) => println!("CORRUPT"),
-        (false, records) => println!("CORRUPT: {records} unreadable records"),
+        (false, records) => println!("CORRUPT: {}", count_of(records, "unreadable record")),
     }
 }
 
@@ -144,16 +149,21 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
     let closed =
         if survey.was_closed { "closed cleanly" } else { "not closed cleanly (will be recovered on next start)" };
     println!("format {}, incarnation {}, {closed}", survey.format, survey.incarnation);
-    println!("files          {:>14}  {} bytes, {} live", survey.files.len(), survey.file_bytes, survey.live_bytes);
+    println!(
+        "files          {:>14}  {}, {} live",
+        survey.files.len(),
+        count_of(survey.file_bytes, "byte"),
+        survey.live_bytes
+    );
     for file in &survey.files {
         let primer_dump::File { name, bytes, live_bytes, live_records } = file;
-        println!("  {name}  {bytes} bytes, {live_bytes} live, in {live_records} records");
+        println!("  {name}  {}, {live_bytes} live, in {}", count_of(bytes, "byte"), count_of(live_records, "record"));
     }
-    println!("sessions       {:>14}  {} subscriptions", survey.sessions, survey.subscriptions);
+    println!("sessions       {:>14}  {}", survey.sessions, count_of(survey.subscriptions, "subscription"));
     println!("queues         {:>14}", survey.named_queues);
-    let entries = survey.in_named_tables;
-    let bytes = survey.table_bytes;
-    println!("tables         {:>14}  {entries} entries, {bytes} bytes", survey.named_tables);
+    let entries = count_of(survey.in_named_tables, "entry");
+    let bytes = count_of(survey.table_bytes, "byte");
+    println!("tables         {:>14}  {entries}, {bytes}", survey.named_tables);
     println!("rows           {:>14}", survey.rows);
     println!("messages       {:>14}", survey.messages);
     println!("  in sessions  {:>14}  {} in flight", survey.queued, survey.in_flight);
@@ -178,9 +188,9 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
         }
     }
     if survey.files_damaged > 0 || survey.records_damaged > 0 {
-        let files = survey.files_damaged;
-        let records = survey.records_damaged;
-        println!("CORRUPT: {files} files, {records} records; run `primer store check --data DIR` for details");
+        let files = count_of(survey.files_damaged, "file");
+        let records = count_of(survey.records_damaged, "record");
+        println!("CORRUPT: {files}, {records}; run `primer store check --data DIR` for details");
     }
     Ok(ExitCode::SUCCESS)
 }

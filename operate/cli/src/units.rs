@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(crate) use primer_core::{
-    humanize::span,
+    humanize::{count_of, span},
     quantity::{count_text as count, time},
 };
 
@@ -58,6 +58,12 @@ mod tests {
         for (number, wanted) in [(0, "0"), (999, "999"), (1000, "1,000"), (12_345_678, "12,345,678")] {
             assert_eq!(count(number), wanted);
         }
+    }
+
+    #[test]
+    fn count_of_uses_singular_only_for_one() {
+        assert_eq!([0, 1, 2].map(|number| count_of(number, "byte")), ["0 bytes", "1 byte", "2 bytes"]);
+        assert_eq!([1, 11].map(|number| count_of(number, "entry")), ["1 entry", "11 entries"]);
     }
 
     #[test]

@@ -166,13 +166,13 @@ pub(crate) struct Output {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Session")]
 pub(crate) struct Common {
-    /// Quality of service: 0, 1 or 2.
-    #[arg(short, long, default_value = "0", value_parser = qos)]
-    pub(crate) qos: QoS,
+    /// Quality of service: 0, 1 or 2 [default: 1 for `pub` with MQTT 5.0, otherwise 0].
+    #[arg(short, long, value_parser = qos)]
+    pub(crate) qos: Option<QoS>,
     /// Client ID [default: assigned by the broker].
     #[arg(short, long)]
     pub(crate) id: Option<String>,
-    /// MQTT version: 31, 311 or 5 [default: 5 for `rr` or with `-D` or `-x`, otherwise 311].
+    /// MQTT version: 31, 311 or 5 [default: 5 for `pub` and `rr` or with `-D` or `-x`, otherwise 311].
     #[arg(short = 'V', long, value_name = "VERSION", value_parser = version)]
     pub(crate) protocol_version: Option<Version>,
     /// Keep-alive interval in seconds; 0 disables it.

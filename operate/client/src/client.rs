@@ -27,7 +27,7 @@ use tokio::{
 
 use crate::{
     complain,
-    failure::{ENABLE_TLS, Failure},
+    failure::{ENABLE_TLS, Failure, refused},
     limits::{FAREWELL_TIMEOUT, READ_BYTES, RECONNECT_DELAY},
     options::Options,
     printer,
@@ -304,6 +304,10 @@ impl<'a> Client<'a> {
         let place = self.options.server.place();
         if self.tls.is_none() && self.session.is_answered_by_tls() {
             return Failure::TlsPort { place };
+        }
+        // An MQTT 3.x broker rejects version 5 with a CONNACK in its own format, which is malformed in MQTT 5.0.
+        if !self.session.is_connected() && self.buffer.starts_with(&[0x20, 2, 0, 1]) {
+            return refused(self.options, 0x84, None);
         }
         Failure::Protocol { place, violation }
     }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use primer_mqtt::{ReasonCode, Violation, codec::EncodeError};
 
 use crate::options::Options;
+use primer_core::humanize::describe_reason;
 use primer_diagnostic::{Diagnostic, Hint};
 use primer_dial::LinkError;
 use primer_mqtt::client::PublishError;
@@ -66,9 +67,9 @@ pub enum Failure {
     /// The runtime cannot wait for signals.
     #[error(transparent)]
     System(#[from] io::Error),
-    /// The broker refused all subscriptions.
-    #[error("the broker rejected the subscription to {0}")]
-    Denied(String),
+    /// The broker rejected at least one subscription.
+    #[error("{0}")]
+    Denied(Diagnostic),
 }
 
 // With `#[from]`, the error would be a source as well, and its message would be shown twice.
@@ -81,9 +82,10 @@ impl From<PublishError> for Failure {
 impl Hint for Failure {
     fn hint(&self) -> Option<String> {
         match self {
-            Self::Options(error) | Self::Refused { says: error, .. } | Self::Lost { why: error, .. } => {
-                error.hint.clone()
-            }
+            Self::Options(error)
+            | Self::Denied(error)
+            | Self::Refused { says: error, .. }
+            | Self::Lost { why: error, .. } => error.hint.clone(),
             Self::Link(error) => error.hint(),
             Self::TlsPort { .. } => Some(ENABLE_TLS.to_owned()),
             Self::Publish { error: PublishError::QoS { max } } => Some(format!("publish with `-q {max}`")),
@@ -106,6 +108,26 @@ impl Failure {
             _ => 1,
         }
     }
+}
+
+/// Returns an error if a SUBACK rejects any of the filters.
+pub(crate) fn check_suback(
+    options: &Options,
+    filters: &[String],
+    codes: &[u8],
+    why: Option<&str>,
+) -> Result<(), Failure> {
+    let is_v5 = options.session.version.is_v5();
+    let describe = |(filter, code): (&String, &u8)| {
+        if is_v5 { format!("{filter:?} ({})", why.unwrap_or(ReasonCode(*code).name())) } else { format!("{filter:?}") }
+    };
+    let rejected: Vec<_> = filters.iter().zip(codes).filter(|(_, code)| **code >= 0x80).map(describe).collect();
+    if rejected.is_empty() {
+        return Ok(());
+    }
+    let message = format!("the broker rejected the subscription to {}", rejected.join(", "));
+    let hint = (!is_v5).then(|| "the broker's ACL probably denies it; use `-V 5` to see the reason".to_owned());
+    Err(Failure::Denied(Diagnostic { message, hint }))
 }
 
 /// Describes why the broker refused the connection, with a remedy.
@@ -135,10 +157,7 @@ pub(crate) fn refused(options: &Options, code: u8, why: Option<&str>) -> Failure
         }
         _ => "",
     };
-    let mut says = format!("{} refused the connection: {name}", options.server.place());
-    if let Some(why) = why {
-        says = format!("{says} ({why})");
-    }
+    let says = format!("{} refused the connection: {}", options.server.place(), describe_reason(name, why));
     let hint = (!hint.is_empty()).then(|| hint.to_owned());
     Failure::Refused { code, says: Diagnostic { message: says, hint } }
 }

@@ -61,11 +61,13 @@ impl Options {
             // MQTT 3.1 allows no empty identifier.
             session.client_id = Some(format!("primer-{}", random_hex()?));
         }
+        // A broker can only report a rejected publish in an MQTT 5.0 acknowledgment, and QoS 0 has none.
+        let wants_ack = matches!(tool, Tool::Publish(_)) && session.version.is_v5();
         Ok(Self {
             server: server(common, broker.server)?,
             session,
             topics,
-            qos: common.qos,
+            qos: common.qos.unwrap_or(if wants_ack { QoS::AtLeastOnce } else { QoS::AtMostOnce }),
             publish_properties: properties.publish,
             subscribe_properties: properties.subscribe,
             output,
@@ -120,7 +122,7 @@ fn server(common: &Common, mut server: Server) -> Result<Server, Diagnostic> {
 fn session(tool: &Tool, broker: &Broker, properties: &PacketProperties) -> Result<client::Options, Diagnostic> {
     let common = tool.common();
     let needs_v5 = !common.property.is_empty() || common.session_expiry_interval.is_some();
-    let usual = if needs_v5 || matches!(tool, Tool::Request(_)) { Version::V5 } else { Version::V311 };
+    let usual = if needs_v5 || !matches!(tool, Tool::Subscribe(_)) { Version::V5 } else { Version::V311 };
     let version = common.protocol_version.unwrap_or(usual);
     if needs_v5 && !version.is_v5() {
         return Err(Diagnostic::new("`-D` and `-x` require MQTT 5.0").with_hint("omit `-V`, or use `-V 5`"));

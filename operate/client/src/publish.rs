@@ -1,5 +1,6 @@
 //! `primer pub`: publishes messages.
 
+use primer_core::humanize::describe_reason;
 use primer_diagnostic::Diagnostic;
 use primer_mqtt::client::Event;
 use std::future::pending;
@@ -34,8 +35,7 @@ impl Refusals {
             && reason.is_error()
         {
             self.count += 1;
-            self.last_reason =
-                why.as_ref().map_or(reason.name().to_owned(), |why| format!("{} ({why})", reason.name()));
+            self.last_reason = describe_reason(reason.name(), why.as_deref());
         }
     }
 
@@ -65,7 +65,10 @@ async fn publish_one(options: &Options, arguments: &Publish, payload: &[u8]) -> 
     loop {
         tokio::select! {
             event = client.next() => match event? {
-                ClientEvent::Lost(why) => return Err(Failure::Lost { place: options.server.place(), why }),
+                ClientEvent::Lost(why) => {
+                    let why = with_denial_hint(options, &mut client, why);
+                    return Err(Failure::Lost { place: options.server.place(), why });
+                }
                 ClientEvent::Event(Event::Connected) => {
                     client.publish(topic, payload.to_vec(), arguments.retain)?;
                 }
@@ -103,7 +106,7 @@ async fn publish_lines(options: &Options, retain: bool) -> Result<(), Failure> {
             && client.unsent() < UNSENT_BYTES_MAX;
         tokio::select! {
             event = client.next() => match event? {
-                ClientEvent::Lost(why) => complain_of_loss(options, &why),
+                ClientEvent::Lost(why) => complain_of_loss(options, &with_denial_hint(options, &mut client, why)),
                 ClientEvent::Event(Event::Connected) => {}
                 ClientEvent::Event(event @ Event::Published { .. }) => refusals.note(&event),
                 ClientEvent::Event(event) => stop_for(options, event)?,
@@ -119,6 +122,14 @@ async fn publish_lines(options: &Options, retain: bool) -> Result<(), Failure> {
     }
     client.goodbye(ReasonCode::SUCCESS, None).await?;
     refusals.into_result()
+}
+
+/// Adds a hint if an MQTT 3.x connection closed with a publish in flight, which is how a broker signals a denial.
+fn with_denial_hint(options: &Options, client: &mut Client<'_>, why: Diagnostic) -> Diagnostic {
+    if options.session.version.is_v5() || client.session().underway() == 0 || why.hint.is_some() {
+        return why;
+    }
+    why.with_hint("the broker's ACL may deny this publish; use `-V 5` to see the reason")
 }
 
 async fn next_line(lines: &mut Lines, is_wanted: bool) -> Option<Result<Vec<u8>, String>> {
@@ -139,8 +150,7 @@ pub(crate) fn stop_for(options: &Options, event: Event) -> Result<(), Failure> {
     match event {
         Event::Refused { code, why } => Err(refused(options, code, why.as_deref())),
         Event::Ended { reason, why } => {
-            let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
-            Err(Failure::Ended { place: options.server.place(), says: format!("{}{why}", reason.name()) })
+            Err(Failure::Ended { place: options.server.place(), says: describe_reason(reason.name(), why.as_deref()) })
         }
         _ => Ok(()),
     }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use crate::{
     arguments::Request,
     client::{Client, ClientEvent, until},
-    failure::Failure,
+    failure::{Failure, check_suback},
     limits::FAREWELL_TIMEOUT,
     options::Options,
     printer,
@@ -32,10 +32,8 @@ pub(crate) async fn run(options: &Options, arguments: &Request) -> Result<(), Fa
                 ClientEvent::Event(Event::Connected) => {
                     client.subscribe(std::slice::from_ref(response_topic))?;
                 }
-                ClientEvent::Event(Event::Subscribed { codes, .. }) => {
-                    if let Some(code) = codes.first().filter(|code| **code >= 0x80) {
-                        return Err(Failure::Denied(format!("{response_topic:?}: {}", ReasonCode(*code).name())));
-                    }
+                ClientEvent::Event(Event::Subscribed { codes, why, .. }) => {
+                    check_suback(options, std::slice::from_ref(response_topic), &codes, why.as_deref())?;
                     client.publish(topic, payload.clone(), false)?;
                 }
                 ClientEvent::Event(Event::Message(message)) => {

@@ -1,6 +1,6 @@
 //! `primer sub`: subscribes and prints messages.
 
-use primer_core::topic::matches;
+use primer_core::{humanize::describe_reason, topic::matches};
 use primer_mqtt::{
     ReasonCode,
     client::{Event, Message, Outgoing},
@@ -18,7 +18,7 @@ use crate::{
     arguments::Subscribe,
     client::{Client, ClientEvent, until},
     complain,
-    failure::Failure,
+    failure::{Failure, check_suback},
     limits::FAREWELL_TIMEOUT,
     options::Options,
     printer,
@@ -102,24 +102,15 @@ impl Subscriber<'_> {
             }
             // The connection closes next, and the client reconnects.
             Event::Ended { reason, why } => {
-                let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
-                complain(options, format!("disconnected by {}: {}{why}", options.server.place(), reason.name()));
+                let why = describe_reason(reason.name(), why.as_deref());
+                complain(options, format!("disconnected by {}: {why}", options.server.place()));
             }
         }
         Ok(())
     }
 
     fn handle_suback(&mut self, codes: &[u8], why: Option<&str>) -> Result<(), Failure> {
-        let refused = self.options.topics.iter().zip(codes).filter(|(_, code)| **code >= 0x80);
-        let described =
-            |(filter, code): (&String, &u8)| format!("{filter:?} ({})", why.unwrap_or(ReasonCode(*code).name()));
-        let refused = Vec::from_iter(refused.map(described));
-        if refused.len() == codes.len() {
-            return Err(Failure::Denied(refused.join(", ")));
-        }
-        for one in refused {
-            complain(self.options, Failure::Denied(one));
-        }
+        check_suback(self.options, &self.options.topics, codes, why)?;
         if self.arguments.exit_after_sub {
             self.then = Then::Ends;
         }

@@ -33,6 +33,7 @@ mod union;
 use std::{io, path::PathBuf};
 
 use primer::internal::storage::{FolderError, OpenError};
+use primer_core::humanize::count_of;
 use primer_diagnostic::Hint;
 
 pub use self::{
@@ -147,7 +148,7 @@ pub enum DumpError {
         says: String,
     },
     /// The number of lines of a kind is wrong.
-    #[error("backup is corrupt: found {found} {what}, expected {says}")]
+    #[error("backup is corrupt: number of {what} is {found}, expected {says}")]
     Count {
         /// Kind of the lines.
         what: &'static str,
@@ -158,9 +159,13 @@ pub enum DumpError {
     },
     /// The data directory is not empty.
     #[error(
-        "data directory {} is not empty ({sessions} sessions, {queues} queues, {tables} tables, {rows} device rows, \
-         {messages} messages)",
-        directory.display()
+        "data directory {} is not empty ({}, {}, {}, {}, {})",
+        directory.display(),
+        count_of(.sessions, "session"),
+        count_of(.queues, "queue"),
+        count_of(.tables, "table"),
+        count_of(.rows, "device row"),
+        count_of(.messages, "message")
     )]
     NotEmpty {
         /// The data directory.

@@ -22,7 +22,6 @@ pub mod quantity;
 pub mod queue;
 pub mod rate_limiter;
 pub mod recent_map;
-pub mod renamed_settings;
 pub mod retained_topics;
 pub mod row;
 pub mod scope;

@@ -24,6 +24,17 @@ pub fn cleaned(text: &str) -> Cow<'_, str> {
     Cow::Owned(text.chars().map(|char| if is_clean_char(char) { char } else { char::REPLACEMENT_CHARACTER }).collect())
 }
 
+/// Truncates a string to at most `bytes_max` bytes, and appends `…` if anything was removed.
+///
+/// Use this to quote untrusted input in a message: `{:.40?}` ignores the precision for strings.
+#[must_use]
+pub fn truncated(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    if text.len() <= bytes_max {
+        return Cow::Borrowed(text);
+    }
+    Cow::Owned(format!("{}…", &text[..text.floor_char_boundary(bytes_max)]))
+}
+
 /// Returns true for printable ASCII, which needs no further check.
 #[inline]
 pub(crate) const fn is_plain_byte(byte: u8) -> bool {
@@ -54,5 +65,12 @@ mod tests {
         {
             assert!(is_clean(good) && cleaned(good) == good, "{good:?}");
         }
+    }
+
+    #[test]
+    fn truncation_respects_character_boundaries() {
+        assert_eq!(truncated("süd", 4), "süd");
+        assert_eq!(truncated("süd", 3), "sü…");
+        assert_eq!(truncated("süd", 2), "s…");
     }
 }

@@ -74,6 +74,16 @@ impl Authority {
         self.issue(client_params(common_name, organisation))
     }
 
+    /// Issues a client certificate that expires after `lifetime`.
+    ///
+    /// # Panics
+    /// Panics in the same cases as [`Authority::new`].
+    pub fn expiring_client(&mut self, common_name: &str, lifetime: std::time::Duration) -> Issued {
+        let mut params = client_params(common_name, None);
+        params.not_after = (std::time::SystemTime::now() + lifetime).into();
+        self.issue(params)
+    }
+
     /// Issues a client certificate that expired at the end of 2001.
     ///
     /// # Panics

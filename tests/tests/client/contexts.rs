@@ -25,8 +25,8 @@ fn every_command_uses_the_current_context_and_its_login_goes_to_no_other_broker(
     run(&home, "pub room/lamp on -q 1 -r").text();
     assert_eq!(run(&home, "sub room/# -n 1 --json").json()["payload"], "on");
     run(&home, "sub room/# -W 0.3 --context hall").failed(27, &["timed out"]);
-    run(&home, &format!("pub a b -h 127.0.0.1 -p {}", van.port())).failed(5, &["not authorized"]);
-    run(&home, &format!("pub -L mqtt://127.0.0.1:{}/a -m b", van.port())).failed(5, &["not authorized"]);
+    run(&home, &format!("pub a b -h 127.0.0.1 -p {}", van.port())).failed(135, &["not authorized"]);
+    run(&home, &format!("pub -L mqtt://127.0.0.1:{}/a -m b", van.port())).failed(135, &["not authorized"]);
 
     run(&home, "context use hall").text();
     run(&home, "queue put jobs one two").printed(0, &["2 messages"]);

@@ -20,10 +20,11 @@ fn each_source_is_published_as_it_is() {
     std::fs::write(&file, &large).expect("a file");
     let file = file.to_str().expect("its path");
     for (args, payload, qos) in [
-        (&["-m", "-text"][..], &b"-text"[..], 0),
+        (&["-m", "-text"][..], &b"-text"[..], 1),
         (&["-f", file, "-q", "2"], &large, 2),
         (&["-n", "-q", "1"], b"", 1),
-        (&["-s"], b"\x00\xff\n\n", 0),
+        (&["-s"], b"\x00\xff\n\n", 1),
+        (&["-n", "-V", "311"], b"", 0),
     ] {
         let input = if args == ["-s"] { payload } else { b"" };
         run(&broker, "pub", &[&["-t", "topic"], args].concat(), input).text();
@@ -121,4 +122,17 @@ fn lines_go_on_after_the_broker_was_away() {
     assert_eq!((left.code, left.stdout()), (Some(0), ""), "{left:?}");
     assert!(left.stderr.contains("lost connection to") && left.stderr.contains("; reconnecting"), "{left:?}");
     assert_eq!(run(&broker, "sub", &["-t", "l", "-C", "1"], b"").text(), "after\n");
+}
+
+#[test]
+fn denied_publish_and_subscription_fail_with_default_flags() {
+    let mut broker = Broker::start();
+    std::fs::write(broker.dir().join("acl"), "topic readwrite open/#\n").expect("the directory exists");
+    std::fs::write(broker.dir().join("a.toml"), "[access]\nacl_file = 'acl'\n").expect("the directory exists");
+    broker.add_args(&["--config", "a.toml"]);
+    broker.restart();
+
+    publish(&broker, &["open/a", "x"]);
+    run(&broker, "pub", &["secret", "x"], b"").failed(1, &["1 message: not authorized to publish to this topic\n"]);
+    run(&broker, "sub", &["open/a", "secret"], b"").failed(1, &["subscription to \"secret\"\nhint: the broker's ACL"]);
 }

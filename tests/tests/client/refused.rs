@@ -28,6 +28,7 @@ fn a_refusal_says_who_and_why_and_what_helps() {
         (b"\x20\x03\x00\x87\x00", "5", None, 135, &["connection: not authorized\nhint: specify a user name"]),
         (b"\x20\x08\x00\x8a\x05\x1f\x00\x02no", "5", None, 138, &["refused the connection: banned (no)"]),
         (b"\x20\x03\x00\x84\x00", "5", None, 132, &["does not support MQTT 5.0; try `-V 311`"]),
+        (b"\x20\x02\x00\x01", "5", None, 132, &["does not support MQTT 5.0; try `-V 311`"]),
     ] {
         let port = fake::broker(Vec::leak(vec![(CONNECT, answer)]));
         let mut args = vec!["-V", version, "-t", "a", "-m", "x"];
@@ -54,8 +55,8 @@ fn a_broker_that_is_not_there_is_named() {
 fn a_connection_that_is_lost_before_the_work_is_done_is_a_failure() {
     // The script expects a SUBSCRIBE, so the fake broker closes the connection at the PUBLISH.
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"")]);
-    let left = end(start(&mut ours(port, "pub", &["-t", "a", "-m", "x", "-q", "1"])), b"");
-    left.failed(7, &["lost connection to "]);
+    let left = end(start(&mut ours(port, "pub", &["-V", "311", "-t", "a", "-m", "x", "-q", "1"])), b"");
+    left.failed(7, &["lost connection to ", "hint: the broker's ACL may deny this publish"]);
 }
 
 #[test]

@@ -49,5 +49,5 @@ fn no_response_is_told_by_the_code_of_a_timeout() {
 fn a_denied_response_topic_is_said() {
     let port = fake::broker(&[(CONNECT, b"\x20\x03\x00\x00\x00"), (SUBSCRIBE, b"\x90\x04\x00\x01\x00\x87")]);
     let left = end(start(&mut ours(port, "rr", &["-t", "ask", "-e", "answer", "-n"])), b"");
-    left.failed(1, &["rejected the subscription to \"answer\": not authorized"]);
+    left.failed(1, &["rejected the subscription to \"answer\" (not authorized)"]);
 }

@@ -140,15 +140,19 @@ fn denied_subscriptions_end_it() {
 }
 
 #[test]
-fn one_denied_subscription_of_several_is_said() {
+fn one_denied_subscription_of_several_fails() {
     for (version, connack, suback, says) in [
-        ("311", &b"\x20\x02\x00\x00"[..], &b"\x90\x04\x00\x01\x00\x80"[..], "(unspecified error)"),
-        ("5", b"\x20\x03\x00\x00\x00", b"\x90\x05\x00\x01\x00\x00\x87", "(not authorized)"),
+        (
+            "311",
+            &b"\x20\x02\x00\x00"[..],
+            &b"\x90\x04\x00\x01\x00\x80"[..],
+            "\nhint: the broker's ACL probably denies it",
+        ),
+        ("5", b"\x20\x03\x00\x00\x00", b"\x90\x05\x00\x01\x00\x00\x87", " (not authorized)\n"),
     ] {
         let port = fake::broker(Vec::leak(vec![(CONNECT, connack), (SUBSCRIBE, suback)]));
         let left = end(start(&mut ours(port, "sub", &["-V", version, "-t", "a", "-t", "$SYS/#", "-E"])), b"");
-        let all = format!("warning: the broker rejected the subscription to \"$SYS/#\" {says}\n");
-        assert_eq!((left.code, left.stdout(), &*left.stderr), (Some(0), "", &*all), "{version}");
+        left.failed(1, &[&format!("error: the broker rejected the subscription to \"$SYS/#\"{says}")]);
     }
 }
 

@@ -60,7 +60,7 @@ fn a_dump_that_was_altered_is_refused() {
     refused(
         &place,
         text.replace("\"sessions\":1", "\"sessions\":2").as_bytes(),
-        &["is corrupt", "1 sessions", "expected 2"],
+        &["is corrupt", "sessions is 1", "expected 2"],
     );
     refused(&place, &[&dump[..], &dump[..]].concat(), &["data after the end marker"]);
     let packed = place.arg("packed.gz");
@@ -147,7 +147,7 @@ fn a_directory_with_a_store_or_a_broker_is_not_restored_into() {
     let before = files(&place.file("other"));
     primer(&["restore", "--data", &other, &file]).failed_with(&[
         "not empty",
-        "1 sessions, 0 queues, 0 tables",
+        "1 session, 0 queues, 0 tables",
         "3 messages",
         "--merge",
     ]);

@@ -65,7 +65,7 @@ fn a_merge_keeps_the_users_and_rules_of_both() {
     let dump = primer(&["backup", "--data", &place.arg("from")]).good().stdout;
     primer_with(&["restore", "--merge", "--data", &place.arg("into"), "-"], &dump).good();
     let broker = serve(&place.arg("into"));
-    against(&broker, "pub -t a -n -u both -P from").text();
+    against(&broker, "pub -t a -n -q 0 -u both -P from").text();
     against(&broker, "user ls").printed(0, &["both", "from", "into"]);
     against(&broker, "acl ls").printed(0, &["from/#", "into/#"]);
 }

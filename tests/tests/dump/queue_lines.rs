@@ -66,7 +66,7 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
     }
     let wrong = r#""sessions":0,"queues":2,"tables":0,"rows":0,"messages":0"#;
     let none = r#""sessions":0,"messages":0"#;
-    refused(&place, &made_up(&[jobs], wrong), &["is corrupt", "1 queues", "expected 2"]);
+    refused(&place, &made_up(&[jobs], wrong), &["is corrupt", "queues is 1", "expected 2"]);
     refused(&place, &made_up(&[jobs], none), &["line 3", "missing field `queues`"]);
 }
 
@@ -120,5 +120,5 @@ fn what_no_client_of_mqtt_can_say_is_restored_as_well() {
     );
     primer_with(&["restore", "--data", &other, "-"], &nothing).good();
     primer_with(&["restore", "--data", &other, "-"], &dump)
-        .failed_with(&["0 sessions, 1 queues, 0 tables, 0 device rows, 0 messages"]);
+        .failed_with(&["0 sessions, 1 queue, 0 tables, 0 device rows, 0 messages"]);
 }

@@ -106,7 +106,7 @@ fn what_is_wrong_with_a_row_is_told_with_its_line() {
     }
     let none = r#""sessions":0,"queues":0,"tables":0,"messages":0"#;
     refused(&place, &made_up(&[&good], none), &["line 3", "missing field `rows`"]);
-    refused(&place, &made_up(&[&good], &format!(r#"{none},"rows":2"#)), &["is corrupt", "1 rows", "expected 2"]);
+    refused(&place, &made_up(&[&good], &format!(r#"{none},"rows":2"#)), &["is corrupt", "rows is 1", "expected 2"]);
     let largest = dump_of(&[row("t", "k", &format!("{longest}AA=="))]);
     primer_with(&["restore", "--data", &place.arg("target"), "--disk-limit", "40M", "-"], &largest).good();
 }

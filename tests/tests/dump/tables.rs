@@ -137,7 +137,7 @@ fn a_table_without_entries_is_none() {
     assert!(names(&primer(&["backup", "--data", &data]).good().stdout).is_empty());
     primer_with(&restore, &made_up(&[&table("t", &[("k", "dg==")])], NOTHING_ELSE)).good();
     assert_eq!(names(&primer(&["backup", "--data", &data]).good().stdout), ["t"]);
-    primer_with(&restore, &made_up(&[&table("u", &[])], NOTHING_ELSE)).failed_with(&["0 messages", "1 tables"]);
+    primer_with(&restore, &made_up(&[&table("u", &[])], NOTHING_ELSE)).failed_with(&["0 messages", "1 table,"]);
     // In a merge, a table without entries replaces a table with entries.
     let merge = ["restore", "--merge", "--data", &data, "-"];
     primer_with(&merge, &made_up(&[&table("u", &[("k", "")])], NOTHING_ELSE)).good();
@@ -176,7 +176,7 @@ fn what_is_wrong_with_a_table_is_told_with_its_line() {
     let texts = ["line 2", "table \"t\" is too large (8912903 bytes)", "at most 8,388,608"];
     refused(&place, &made_up(&[&table("t", &many)], NOTHING_ELSE), &texts);
     let none = r#""sessions":0,"queues":0,"messages":0"#;
-    refused(&place, &made_up(&[&good], &NOTHING_ELSE.replace('1', "2")), &["is corrupt", "1 tables", "expected 2"]);
+    refused(&place, &made_up(&[&good], &NOTHING_ELSE.replace('1', "2")), &["is corrupt", "tables is 1", "expected 2"]);
     refused(&place, &made_up(&[&good], none), &["line 3", "missing field `tables`"]);
 }
 

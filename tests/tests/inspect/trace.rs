@@ -60,3 +60,12 @@ fn trace_and_log_name_denied_will_topic() {
 fn a_trace_ends_by_itself() {
     primer(&Broker::start(), "trace a --for 100ms").printed(0, &["tracing a"]);
 }
+
+#[test]
+fn trace_notes_unknown_client_id() {
+    let broker = Broker::start();
+    let _plug = Client::v5_with(broker.addr(), "DVES_1", |connect| connect.user("plug"));
+    primer(&broker, "trace plug --for 100ms").said(0, &["note: no client has the ID \"plug\"", "its clients: DVES_1"]);
+    primer(&broker, "trace nobody --for 100ms").said(0, &["note: no client has the ID", "primer client ls"]);
+    assert!(primer(&broker, "trace DVES_1 --for 100ms").text().contains("tracing DVES_1"));
+}

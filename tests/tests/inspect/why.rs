@@ -208,3 +208,42 @@ fn every_expired_certificate_raises_alarm() {
         assert!(is_reported, "{file}: {alarms:?}");
     }
 }
+
+#[test]
+fn why_reports_whether_user_exists() {
+    let config = "[access]\nusers = ['ann:secret']\nallow_anonymous = true\n";
+    let broker = with_files(["--config", "a.toml"], &[("a.toml", config)]);
+    primer(&broker, "why ann").printed(1, &["user \"ann\" exists, but has no session"]);
+    primer(&broker, "why bob").printed(1, &["user \"bob\" does not exist"]);
+    primer(&broker, "why ann a --publish").printed(1, &["permissions of user \"ann\"", "authorized to publish"]);
+
+    let login = wire::connect(Version::V5, "phone").user("bob").password(b"secret");
+    assert!(Client::try_open(broker.addr(), &login).is_err());
+    primer(&broker, "why bob").printed(1, &["attempt was rejected", "user \"bob\" does not exist"]);
+}
+
+#[test]
+fn why_checks_publish_of_offline_client() {
+    let broker = with_acl(TELEMETRY_ACL);
+    let _panel = subscriber(&broker, "panel", "tele/#");
+    for (client, expiry_s) in [("with-session", 600), ("without-session", 0)] {
+        Client::v5_with(broker.addr(), client, |connect| connect.user("plug").session_expiry(expiry_s)).disconnect();
+        let _line = broker.wait_for_line(&format!("Client {client} disconnected"));
+        primer(&broker, &format!("why {client} tele/1 --publish")).printed(0, &["not connected", "user \"plug\""]);
+        primer(&broker, &format!("why {client} other --publish")).printed(1, &["not authorized to publish"]);
+    }
+    primer(&broker, "why stranger tele/1 --publish").printed(1, &["no session", "pass its user name"]);
+}
+
+#[test]
+fn dead_letter_table_shows_rule_error() {
+    let script = r#"rule("parse", "in", |msg| dead_letter("missing unit"));"#;
+    let broker = with_files(["--rules", "."], &[("a.rhai", script)]);
+    Client::v5(broker.addr(), "sensor").publish("in", "21", 1);
+    let deadline = std::time::Instant::now() + primer_harness::TIMEOUT;
+    while primer(&broker, "queue browse rules/parse --dead").code != Some(0) {
+        assert!(std::time::Instant::now() < deadline, "the message was not dead-lettered");
+    }
+    primer(&broker, "queue browse rules/parse --dead").printed(0, &["ERROR", "missing unit"]);
+    primer(&broker, "top queues --once").printed(0, &["FULL IN"]);
+}

@@ -133,7 +133,7 @@ fn bridges_are_identified_from_configuration() {
         let wrong = files.write("other.conf", "port 1883").to_string_lossy().into_owned();
         import(&[&files.arg("wrong"), "--mosquitto-config", &wrong]).said(3, &["will not be forwarded"]);
         let data = files.arg("primer");
-        import(&[&data, "--mosquitto-config", &config]).printed(0, &["1 sessions", "50 messages into the outbox"]);
+        import(&[&data, "--mosquitto-config", &config]).printed(0, &["1 session (", "50 messages into the outbox"]);
         ran::run(&["import", &config, "-o", &files.arg("primer.toml")], b"").said(0, &["--mosquitto-config"]);
 
         let cloud = Launch::new().port(cloud_port).start();

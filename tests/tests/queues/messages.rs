@@ -119,7 +119,8 @@ fn messages_are_taken_given_back_and_given_up() {
     assert_eq!(queue(&broker, "get q -n 5 --wait 300ms", &[]).text(), "three\n");
     queue(&broker, "get q --wait 100ms", &[]).failed(1, &["no message received"]);
     let dead = queue(&broker, "browse q --dead", &[]);
-    assert!(lines(dead.text())[1].ends_with(" rejected $queue/q one"), "{dead:?}");
+    let row = " rejected $queue/q rejected by consumer with reason code 0x99 (payload format invalid) one";
+    assert!(lines(dead.text())[1].ends_with(row), "{dead:?}");
     let dead = queue(&broker, "browse --json", &["$dead/q"]).json();
     assert_eq!(dead["messages"][0]["dead"]["reason"], "rejected");
     assert_eq!(dead["messages"][0]["dead"]["deliveries"], 3);

@@ -40,3 +40,14 @@ fn commands_work_at_a_broker_without_acknowledgements() {
     against(&site.broker, "queue put jobs -m one").failed(1, &["`mqtt.max_qos` is 0"]);
     site.try_reload("").printed(0, &["mqtt.max_qos: changed from 0 to 2"]);
 }
+
+/// Regression: every reload was attributed to the client `http_api`.
+#[test]
+fn reload_is_logged_with_its_trigger() {
+    let mut site = Site::start("");
+    site.reload("[mqtt]\nmax_qos = 1\n");
+    let line = site.broker.wait_for_line("configuration reload (command), mqtt.max_qos");
+    assert!(!line.contains("http_api"), "{line}");
+    against(&site.broker, "audit").printed(0, &["(broker)", "configuration reload (command), mqtt.max_qos"]);
+    site.broker.hang_up_and_wait("configuration reload (SIGHUP)");
+}

@@ -119,7 +119,7 @@ fn a_lower_limit_of_queues_drops_nothing_and_holds_once_the_queue_is_short() {
     leave_session(&site);
     let mut publisher = site.client("publisher");
     publish_numbers(&mut publisher, 0..50);
-    site.try_reload(&config(10)).printed(0, &["1 sessions exceed the new queue limits"]);
+    site.try_reload(&config(10)).printed(0, &["the new queue limits are exceeded by 1 session;"]);
     publish_numbers(&mut publisher, 50..60);
     assert_eq!(take_numbers(&site, 59), Vec::from_iter(0..60));
     publish_numbers(&mut publisher, 0..30);

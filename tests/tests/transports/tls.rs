@@ -3,6 +3,7 @@
 use std::{
     io::{Read, Write},
     process::Stdio,
+    time::Duration,
 };
 
 use primer_harness::{
@@ -85,6 +86,18 @@ fn commands_go_over_tls_with_a_client_certificate() {
     assert!(without.stderr.contains("requires a client certificate"), "{without:?}");
     let swapped = over_tls(&["queue", "ls"], &["--cert", &cert, "--cert-key", &authority]);
     assert!(swapped.stderr.contains("--cert-key"), "{swapped:?}");
+}
+
+#[test]
+fn expiring_client_certificate_raises_alarm() {
+    let (place, mut authority) = Place::with_certificates();
+    let _paths = authority.expiring_client("pump", Duration::from_hours(84)).write(place.path(), "pump");
+    let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\n"));
+    let port = port(&broker, "ssl:default");
+    let [ca, cert, key] = ["ca.pem", "pump.pem", "pump.key"].map(|name| place.arg(name));
+    let top =
+        run(&["top", "--json", "-h", "localhost", "-p", &port, "--cafile", &ca, "--cert", &cert, "--cert-key", &key]);
+    assert!(top.stdout.contains(r#"client \"CN=pump\": certificate expires in 3 days"#), "{top:?}");
 }
 
 /// The name in a client's certificate is its user name, to which the ACL applies. A password cannot give that name.

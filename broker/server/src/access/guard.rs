@@ -297,6 +297,11 @@ impl Guard {
         self.now().configured.clone()
     }
 
+    /// Returns true if the user has an account on any listener. Being named in an ACL does not count.
+    pub(crate) fn has_account(&self, name: &str) -> bool {
+        self.now().all().any(|realm| realm.knows(name))
+    }
+
     /// Returns true if [`AccessOptions::users`] has a user.
     pub(crate) fn lists_user(&self, name: &str) -> bool {
         self.now().general.users.contains_key(name)

@@ -258,7 +258,8 @@ async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged,
     let new_rules = lines.iter().filter(|line| accounts.rules().all(|known| *known != line.rule)).count();
     // An old file may bring back what was removed since its first import.
     let warning = (accounts.requires_login || accounts.requires_rule).then(|| {
-        format!("imported {new_rules} rules and users {added:?}; kept the passwords of existing users {skipped:?}")
+        let new_rules = primer_core::humanize::count_of(new_rules, "rule");
+        format!("imported {new_rules} and users {added:?}; kept the passwords of existing users {skipped:?}")
     });
     context.change(entries, warning).await
 }

@@ -94,7 +94,11 @@ async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
 fn check_nothing_stays(plane: &Plane) -> Result<(), Diagnostic> {
     match only_here(plane) {
         0 => Ok(()),
-        count => Err(Diagnostic::new(format!("{count} messages in local queues exist only on this node")).with_hint(
+        count => Err(Diagnostic::new(format!(
+            "this node has the only copy of {} in local queues",
+            primer_core::humanize::count_of(count, "message")
+        ))
+        .with_hint(
             "consume or purge them first; to discard them, stop this node and run `primer cluster forget NODE` on \
              another node",
         )),

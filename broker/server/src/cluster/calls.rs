@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use primer::internal::cluster::{Call, Cluster, NodeId};
+use primer_diagnostic::with_inline_hint;
 use serde::{Deserialize, Serialize};
 
 use super::leaving;
@@ -69,6 +70,5 @@ pub(crate) async fn objection(hub: &Hub, cluster: &Cluster, node: NodeId) -> Opt
 
 async fn own_objection(hub: &Hub) -> Option<String> {
     let objection = leaving::objection(hub).await?;
-    let hint = objection.hint().map(|hint| format!(" (hint: {hint})")).unwrap_or_default();
-    Some(format!("{}{hint}", leaving::explain(&hub.plane, objection)))
+    Some(with_inline_hint(&leaving::explain(&hub.plane, objection)))
 }

@@ -9,6 +9,7 @@ use primer::internal::{
     },
     frontend::CommandError,
 };
+use primer_diagnostic::Diagnostic;
 use primer_mqtt::ReasonCode;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -47,12 +48,18 @@ pub(crate) async fn drain_on_request(hub: &Hub) -> Result<(), CommandError> {
         return Err("drain was canceled by `primer cluster resume`".into());
     }
     let why = explain(&hub.plane, objection(hub).await.unwrap_or(Objection::SessionsNotCopied));
-    Err(CommandError::unavailable(format!("node is still draining: {why}"))
-        .with_hint("run the command again to keep waiting, or run `primer cluster resume` to cancel"))
+    Err(still_draining(why))
+}
+
+/// Builds the error for a drain that timed out. The hint of the cause comes first.
+fn still_draining(cause: Diagnostic) -> CommandError {
+    const NEXT_STEP: &str = "run `primer cluster drain` again to keep waiting, or `primer cluster resume` to cancel";
+    let hint = cause.hint.as_ref().map_or_else(|| NEXT_STEP.to_owned(), |hint| format!("{hint}; {NEXT_STEP}"));
+    CommandError::unavailable(cause.context("node is still draining")).with_hint(hint)
 }
 
 /// Returns an objection in words, with the other nodes that may be its cause.
-pub(crate) fn explain(plane: &Plane, objection: Objection) -> String {
+pub(crate) fn explain(plane: &Plane, objection: Objection) -> Diagnostic {
     let trouble = |peer: &Peer| {
         let state = match &peer.member {
             _ if !peer.is_steady() => "is not responding",
@@ -64,10 +71,9 @@ pub(crate) fn explain(plane: &Plane, objection: Objection) -> String {
     };
     let peers = plane.node.cluster().map(Cluster::peers).unwrap_or_default();
     let troubles: Vec<String> = peers.iter().skip(1).filter_map(trouble).collect();
-    if troubles.is_empty() {
-        return objection.text().to_owned();
-    }
-    format!("{} ({})", objection.text(), troubles.join(", "))
+    let text = objection.text();
+    let message = if troubles.is_empty() { text.to_owned() } else { format!("{text} ({})", troubles.join(", ")) };
+    Diagnostic { message, hint: objection.hint().map(str::to_owned) }
 }
 
 /// Hands over what cannot wait for the next start, for `patience` at most. Other nodes take over the rest later.
@@ -157,4 +163,17 @@ pub(crate) fn send_clients_away(registry: &Registry) -> usize {
         }
     }
     open
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drain_timeout_keeps_hint_of_cause() {
+        let error = still_draining(Diagnostic::new("a log is still moving").with_hint("see `primer log ls`"));
+        assert_eq!(error.message, "node is still draining: a log is still moving");
+        let hint = error.hint.unwrap_or_default();
+        assert!(hint.starts_with("see `primer log ls`; run `primer cluster drain` again"), "{hint}");
+    }
 }

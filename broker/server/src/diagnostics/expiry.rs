@@ -1,12 +1,12 @@
-//! Advance warning for certificates. Listeners, bridges and the device CA all raise the same alarm.
+//! Advance warning for certificates. Listeners, bridges, clients and the device CA all raise the same alarm.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 use super::model::{Finding, Severity};
-use crate::limits::CERTIFICATE_DAYS_WARNED;
+use crate::limits::{CERTIFICATE_DAYS_WARNED, CLIENT_CERTIFICATES_MAX, cut};
 
 const DAY_S: i64 = 24 * 3600;
 
@@ -60,6 +60,38 @@ impl Expiry {
     }
 }
 
+/// Expiry times of the certificates that clients last presented, by subject, in seconds since the Unix epoch.
+#[derive(Debug, Default)]
+pub(crate) struct ClientExpiries(BTreeMap<String, i64>);
+
+impl ClientExpiries {
+    /// Records a verified certificate. At the limit, the certificate that expires last is evicted.
+    pub(crate) fn record(&mut self, subject: &str, unix_s: i64) {
+        self.0.insert(cut(subject).to_owned(), unix_s);
+        if self.0.len() > CLIENT_CERTIFICATES_MAX
+            && let Some((last, _)) = self.0.iter().max_by_key(|(_, unix_s)| **unix_s)
+        {
+            let last = last.clone();
+            self.0.remove(&last);
+        }
+    }
+
+    /// Returns alarms for up to `count_max` certificates, earliest expiry first.
+    pub(crate) fn alarms(&mut self, now_unix_ms: u64, count_max: usize) -> Vec<Finding> {
+        // A decommissioned device never renews its certificate, so its alarm has to clear by itself.
+        let cutoff_s = (now_unix_ms / 1_000).cast_signed() - CERTIFICATE_DAYS_WARNED * DAY_S;
+        self.0.retain(|_, unix_s| *unix_s > cutoff_s);
+        let mut expiries = Vec::from_iter(&self.0);
+        expiries.sort_by_key(|(_, unix_s)| **unix_s);
+        let alarms = expiries.into_iter().take(count_max).filter_map(|(subject, &unix_s)| {
+            let expiry = Expiry { file: "certificate".to_owned(), unix_s };
+            let alarm = expiry.alarm(&format!("client {subject:?}"), now_unix_ms)?;
+            Some(Finding { hint: "install a new certificate on the device and reconnect it".to_owned(), ..alarm })
+        });
+        alarms.collect()
+    }
+}
+
 fn end_times(certificates: &[CertificateDer<'_>]) -> impl Iterator<Item = i64> {
     certificates.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1.validity().not_after.timestamp()))
 }
@@ -79,5 +111,32 @@ mod tests {
         assert_eq!(alarm_at(86 * DAY_S + 1), Some((Severity::Warning, warning)));
         let fault = "listener: certificate a.pem has expired".to_owned();
         assert_eq!(alarm_at(100 * DAY_S + 1), Some((Severity::Fault, fault)));
+    }
+
+    fn client_alarms(clients: &mut ClientExpiries, day: i64) -> Vec<String> {
+        clients.alarms((day * DAY_S).cast_unsigned() * 1_000, 5).into_iter().map(|alarm| alarm.text).collect()
+    }
+
+    #[test]
+    fn client_alarm_clears_on_renewal_or_two_weeks_after_expiry() {
+        let mut clients = ClientExpiries::default();
+        clients.record("CN=a", 100 * DAY_S);
+        clients.record("CN=b", 100 * DAY_S);
+        assert_eq!(client_alarms(&mut clients, 80).len(), 0);
+        assert_eq!(client_alarms(&mut clients, 97).len(), 2);
+        clients.record("CN=a", 500 * DAY_S);
+        assert_eq!(client_alarms(&mut clients, 101), ["client \"CN=b\": certificate has expired"]);
+        assert_eq!(client_alarms(&mut clients, 114).len(), 0);
+    }
+
+    #[test]
+    fn client_limit_evicts_latest_expiry() {
+        let mut clients = ClientExpiries::default();
+        for number in 0..CLIENT_CERTIFICATES_MAX {
+            clients.record(&format!("CN={number}"), 500 * DAY_S);
+        }
+        clients.record("CN=soon", 100 * DAY_S);
+        assert_eq!(clients.0.len(), CLIENT_CERTIFICATES_MAX);
+        assert_eq!(client_alarms(&mut clients, 97), ["client \"CN=soon\": certificate expires in 3 days"]);
     }
 }

@@ -10,32 +10,27 @@ pub(crate) mod packets;
 pub(crate) mod topics;
 pub(crate) mod trace;
 
-use std::{collections::BTreeMap, net::IpAddr, sync::OnceLock};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+    sync::OnceLock,
+};
 
 use parking_lot::Mutex;
 use primer::{
     Node,
     internal::{cluster::NodeId, frontend::Clock, storage::Report},
 };
-use primer_diagnostic::Diagnostic;
 
 use self::{
     audit::Audit,
-    expiry::Expiry,
+    expiry::{ClientExpiries, Expiry},
     incidents::{CONNECT_REFUSED, Event, Incidents},
     model::{AuditEntry, AuditKind, Kind, cut},
     topics::RecentTopics,
     trace::Watch,
 };
 use crate::access::{Identity, without_secret};
-
-/// Formats an error for a place that has no separate field for the hint, such as an MQTT Reason String.
-pub(crate) fn with_inline_hint(Diagnostic { message, hint }: &Diagnostic) -> String {
-    match hint {
-        Some(hint) => format!("{message} (hint: {hint})"),
-        None => message.clone(),
-    }
-}
 
 /// Records of one node.
 pub(crate) struct Diagnostics {
@@ -49,6 +44,7 @@ pub(crate) struct Diagnostics {
     pub(crate) topics: RecentTopics,
     /// Expiries of the certificate files of each listener.
     pub(crate) certificates: Mutex<BTreeMap<String, Vec<Expiry>>>,
+    pub(crate) client_certificates: Mutex<ClientExpiries>,
     report: OnceLock<Report>,
 }
 
@@ -63,6 +59,7 @@ impl Diagnostics {
             watch: Watch::default(),
             topics: RecentTopics::default(),
             certificates: Mutex::default(),
+            client_certificates: Mutex::default(),
             report: OnceLock::new(),
         }
     }
@@ -99,6 +96,15 @@ impl Diagnostics {
         by.span().in_scope(|| tracing::info!(change = cut(what), "applied administrative change"));
         self.note(&Event::of(Kind::Change, by, reason, &what));
         self.audit(AuditKind::Change, by, what);
+    }
+
+    /// Like [`note_change`](Self::note_change), for a configuration reload. The broker performs it, so there is no
+    /// client. A command or HTTP request that triggers a reload is recorded separately, with its caller.
+    pub(crate) fn note_reload(&self, what: &str) {
+        tracing::info!(change = cut(what), "applied administrative change");
+        let broker = Identity::remote("".into(), Some("(broker)".into()), (Ipv4Addr::LOCALHOST, 0).into());
+        self.note(&Event { identity: None, ..Event::of(Kind::Change, &broker, "reload", &what) });
+        self.audit(AuditKind::Change, &broker, what);
     }
 
     /// Adds an entry to the audit trail. The next sweep makes it durable.

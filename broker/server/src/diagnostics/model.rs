@@ -359,6 +359,9 @@ pub struct Why {
     pub is_ok: bool,
     /// ID of the client that was checked. If the request named a user, this is one of that user's clients.
     pub client: String,
+    /// IDs of up to five of the user's clients, if the request named a user; otherwise empty.
+    #[serde(default)]
+    pub user_clients: Vec<String>,
     /// Node that ran the checks.
     pub node: String,
     /// Nodes that did not respond in time.

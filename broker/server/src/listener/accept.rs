@@ -141,6 +141,9 @@ async fn open<S: Stream + 'static>(
 ) -> Option<Connection<S>> {
     let hub = &acceptor.hub;
     let peer = origin.peer;
+    if let Some((subject, unix_s)) = origin.certificate_expiry.as_deref() {
+        hub.diagnostics.client_certificates.lock().record(subject, *unix_s);
+    }
     let mut first = Vec::with_capacity(512);
     let has_spoken = tokio::select! {
         biased;

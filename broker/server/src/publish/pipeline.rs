@@ -524,7 +524,7 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
                 if let (Some(durable), Some(packet_id)) = (&mut state.durable, token.exactly_once()) {
                     durable.remove(schema::by_packet_id(schema::INBOUND, packet_id));
                 }
-                let reason = crate::diagnostics::with_inline_hint(&why.into());
+                let reason = primer_diagnostic::with_inline_hint(&why.into());
                 let refused = active.machine.refuse(token, code_of(&hub.settings, why), &reason, &mut active.outbox);
                 result = result.and(refused);
             }

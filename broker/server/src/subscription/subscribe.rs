@@ -112,7 +112,7 @@ impl Wanted<'_> {
                 let (error, hint) = (why.message.as_str(), why.hint.as_deref());
                 tracing::info!(client = client_id, filter = self.whole, error, hint, "subscription rejected");
             });
-            let why = crate::diagnostics::with_inline_hint(&why);
+            let why = primer_diagnostic::with_inline_hint(&why);
             self.refused = Some(code);
             let event = Event {
                 kind: Kind::Refusal,

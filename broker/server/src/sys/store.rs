@@ -5,11 +5,11 @@ use primer::{
     internal::storage::{Cause, StoreStats, Wear},
 };
 use primer_core::commit::Refused;
-use primer_diagnostic::Diagnostic;
+use primer_diagnostic::{Diagnostic, with_inline_hint};
 
 use super::snapshot::Snapshot;
 use crate::{
-    diagnostics::{Diagnostics, with_inline_hint},
+    diagnostics::Diagnostics,
     session::hub::{Hub, Plane},
     settings::Settings,
 };

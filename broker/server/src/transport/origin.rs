@@ -189,6 +189,8 @@ pub(crate) struct Origin {
     pub(crate) certified: Option<Arc<str>>,
     /// Certificate of the client, whether or not it gives the user name.
     pub(crate) credential: Credential,
+    /// Subject of the client certificate, and its expiry in seconds since the Unix epoch.
+    pub(crate) certificate_expiry: Option<Arc<(String, i64)>>,
     /// True if the client is a program on this machine.
     pub(crate) is_local: bool,
     /// Order of arrival of the connection and its bytes.
@@ -214,6 +216,7 @@ impl Origin {
             listener,
             certified: None,
             credential: Credential::default(),
+            certificate_expiry: None,
             is_local: is_loopback(peer),
             is_operator: false,
             arrival,
@@ -252,6 +255,7 @@ impl Origin {
             stream = Box::new(inner);
             if let Some(name) = name {
                 self.credential = name.credential.clone();
+                self.certificate_expiry = Some(Arc::new((name.subject.clone(), name.expires_at_s)));
                 self.certified = certified(name, options.certificate_name)?.or(self.certified);
             }
         }

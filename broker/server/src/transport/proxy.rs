@@ -123,7 +123,7 @@ mod tests {
 
     async fn read_all(bytes: &[u8]) -> (Result<ProxyHeader, String>, Vec<u8>) {
         let mut stream = bytes;
-        let header = read(&mut stream).await.map_err(|error| crate::diagnostics::with_inline_hint(&error.into()));
+        let header = read(&mut stream).await.map_err(|error| primer_diagnostic::with_inline_hint(&error.into()));
         (header, stream.to_vec())
     }
 

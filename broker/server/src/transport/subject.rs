@@ -20,6 +20,8 @@ pub struct ClientName {
     /// The whole subject in the notation of RFC 4514, with the most specific part first: `CN=sensor 7,O=Example`. Empty
     /// for a certificate without a subject.
     pub subject: String,
+    /// Expiry of the certificate, in seconds since the Unix epoch.
+    pub expires_at_s: i64,
     /// Check that the certificate is still accepted.
     pub credential: Credential,
 }
@@ -38,6 +40,7 @@ impl ClientName {
             credential: Credential::default(),
             common: common.filter(|name| !name.chars().any(char::is_control)).map(str::to_owned),
             subject: write(certificate.subject()),
+            expires_at_s: certificate.validity().not_after.timestamp(),
         })
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use primer::internal::frontend::CommandError;
+use primer_core::text::truncated;
 use primer_devices::{
     claim::Claim,
     registration::{Registration, SecretHash, is_id},
@@ -50,7 +51,9 @@ pub(super) async fn create(service: Arc<Service>, request: CreateClaim) -> Resul
         is_manual: match request.approve.as_deref() {
             None | Some("auto") => false,
             Some("manual") => true,
-            Some(other) => return Err(format!("`approve` must be auto or manual, got {other:.40?}").into()),
+            Some(other) => {
+                return Err(format!("`approve` must be auto or manual, got {:?}", truncated(other, 40)).into());
+            }
         },
         names: request.names,
     };
@@ -84,7 +87,7 @@ pub(super) async fn create(service: Arc<Service>, request: CreateClaim) -> Resul
 pub(super) async fn delete(service: Arc<Service>, request: DeleteClaim) -> Result<DeleteClaim, CommandError> {
     let key = &request.key;
     if service.claims.table.get(key, |_| Some(())).is_none() {
-        return Err(CommandError::not_found(format!("claim {key:.300?} not found")));
+        return Err(CommandError::not_found(format!("claim {:?} not found", truncated(key, 300))));
     }
     service.claims.table.set(key, None);
     saved(&service).await?;

@@ -11,6 +11,7 @@ use primer::{
 };
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::access::is_assigned;
+use primer_core::text::truncated;
 use primer_devices::registration::{Registration, Stage, is_id};
 
 use super::{list::products, saved, unknown};
@@ -68,7 +69,7 @@ pub(super) async fn add(service: Arc<Service>, request: AddDevices) -> Result<Ad
     let exists = |id: &str| CommandError::exists(format!("device {id:?} already exists"));
     for id in &ids {
         if !is_id(id) || is_assigned(id) || looks_like_secret(id) {
-            return Err(CommandError::invalid(format!("invalid device ID {id:.300?}")).with_hint(
+            return Err(CommandError::invalid(format!("invalid device ID {:?}", truncated(id, 300))).with_hint(
                 "use 1 to 256 bytes of plain text that does not look like a secret or a broker-assigned ID",
             ));
         }

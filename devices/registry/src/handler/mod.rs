@@ -12,7 +12,7 @@ use primer_broker::{
     bans::{self, Ban, BanKind},
     diagnostics::model::{Finding, Severity},
 };
-use primer_core::humanize::span;
+use primer_core::{humanize::span, text::truncated};
 use primer_devices::twin::{ShadowId, ShadowOperation, ShadowRejection, list_named_shadows};
 use serde_json::Value;
 
@@ -195,5 +195,5 @@ fn duration_ms(seconds: Option<u64>, default_s: u64) -> Result<u64, CommandError
 }
 
 fn unknown(id: &str) -> CommandError {
-    CommandError::not_found(format!("device {id:.300?} not found"))
+    CommandError::not_found(format!("device {:?} not found", truncated(id, 300)))
 }

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::bail;
 use primer_broker::access::COMMAND_LINE_PREFIX;
+use primer_core::humanize::describe_reason;
 use primer_diagnostic::Diagnostic;
 use primer_mqtt::{
     ReasonCode,
@@ -291,7 +292,7 @@ fn refusal(what: &str, reason: ReasonCode, why: Option<&str>) -> Diagnostic {
     let name = reason.name();
     let Some(why) = why else { return Diagnostic::new(format!("{what}: {name}")) };
     match why.strip_suffix(')').and_then(|why| why.split_once(" (hint: ")) {
-        Some((why, hint)) => Diagnostic::new(format!("{what}: {name} ({why})")).with_hint(hint),
-        None => Diagnostic::new(format!("{what}: {name} ({why})")),
+        Some((why, hint)) => Diagnostic::new(format!("{what}: {}", describe_reason(name, Some(why)))).with_hint(hint),
+        None => Diagnostic::new(format!("{what}: {}", describe_reason(name, Some(why)))),
     }
 }

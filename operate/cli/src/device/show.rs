@@ -33,7 +33,8 @@ pub(super) fn device(details: &DeviceDetails) -> String {
         row.since.map(|since| format!(" for {} (connection #{})", age(Some(since)), row.number)).unwrap_or_default();
     let tags: Vec<String> = row.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let twins: Vec<&str> = twins.iter().map(|name| if name.is_empty() { "(classic)" } else { name }).collect();
-    let counts = format!("{connects} connections, {refusals} rejected, {messages} messages, {}", units::bytes(*bytes));
+    let (connects, messages) = (units::count_of(connects, "connection"), units::count_of(messages, "message"));
+    let counts = format!("{connects}, {refusals} rejected, {messages}, {}", units::bytes(*bytes));
     let lines = [
         ("device", Some(row.id.clone())),
         ("state", Some(format!("{}{since}", state(row)))),

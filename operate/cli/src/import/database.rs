@@ -17,6 +17,7 @@ use crate::{
     data_dir::{budget_bytes, leave_to_owner},
     machine::ThisMachine,
     report,
+    units::count_of,
 };
 
 pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: bool) -> anyhow::Result<ExitCode> {
@@ -49,11 +50,14 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
     restored.with_context(nothing_imported)?;
 
     println!(
-        "imported {sessions} sessions ({subscriptions} subscriptions, {waiting} queued messages) and {retained} \
-         retained messages"
+        "imported {} ({}, {}) and {}",
+        count_of(sessions, "session"),
+        count_of(subscriptions, "subscription"),
+        count_of(waiting, "queued message"),
+        count_of(retained, "retained message")
     );
     for (bridge, count) in outboxes {
-        println!("imported {count} messages into the outbox of bridge {bridge:?}");
+        println!("imported {} into the outbox of bridge {bridge:?}", count_of(count, "message"));
     }
     warnings.iter().cloned().for_each(report::warning);
     Ok(super::exit_code(!warnings.is_empty()))

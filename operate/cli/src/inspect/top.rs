@@ -7,6 +7,7 @@ use primer_broker::{
     admin::inspect::commands::{AskWhy, Disconnect, GetOverview},
     diagnostics::model::Overview,
 };
+use primer_diagnostic::with_inline_hint;
 use primer_mapping::commands::{GetStats, StatusByRule};
 use ratatui::{
     DefaultTerminal, Frame,
@@ -132,7 +133,7 @@ impl Screen<'_> {
                 }
                 self.mode = self
                     .press(key.code)
-                    .unwrap_or_else(|error| Mode::Notice(plain(&report::inline(report::diagnose(&error)))));
+                    .unwrap_or_else(|error| Mode::Notice(plain(&with_inline_hint(&report::diagnose(&error)))));
             }
             self.refresh()?;
         }

@@ -65,10 +65,10 @@ fn time(ms: Option<u64>) -> String {
     ms.map_or_else(|| "-".to_owned(), span)
 }
 
-/// Returns a table with a column for each word of `header`. A leading `<` aligns a column to the left.
+/// Returns a table with a column for each comma-separated name in `header`. A leading `<` left-aligns a column.
 fn table<const N: usize>(header: &'static str, rows: impl Iterator<Item = [String; N]>) -> String {
     let columns: Vec<_> =
-        header.split(' ').map(|name| name.strip_prefix('<').map_or((name, Right), |name| (name, Left))).collect();
+        header.split(", ").map(|name| name.strip_prefix('<').map_or((name, Right), |name| (name, Left))).collect();
     let mut table = Table::new(&columns);
     rows.for_each(|row| table.row(row.map(|cell| plain(&cell)).into()));
     table.print(None)
@@ -90,7 +90,7 @@ pub(crate) fn clients(all: &Overview) -> String {
             time(row.heard_ms_ago),
         ]
     });
-    table("<CLIENT <ADDRESS IN/s OUT/s BYTES/s QUEUED OLDEST UNACKED DROPS/s IDLE", rows)
+    table("<CLIENT, <ADDRESS, IN/s, OUT/s, BYTES/s, QUEUED, OLDEST, UNACKED, DROPS/s, IDLE", rows)
 }
 
 fn flows<'f>(flows: impl Iterator<Item = &'f Flow>) -> String {
@@ -107,7 +107,7 @@ fn flows<'f>(flows: impl Iterator<Item = &'f Flow>) -> String {
             if to.is_empty() { "none".to_owned() } else { to.join(", ") },
         ]
     });
-    table("MSG/s BYTES/s <PUBLISHERS <TOPIC <SUBSCRIBERS", rows)
+    table("MSG/s, BYTES/s, <PUBLISHERS, <TOPIC, <SUBSCRIBERS", rows)
 }
 
 pub(super) fn queues(all: &Overview) -> String {
@@ -123,7 +123,7 @@ pub(super) fn queues(all: &Overview) -> String {
             time(row.full_in_ms),
         ]
     });
-    table("<QUEUE MESSAGES OLDEST IN/s OUT/s CONSUMERS LEASED FULL-IN", rows)
+    table("<QUEUE, MESSAGES, OLDEST, IN/s, OUT/s, CONSUMERS, LEASED, FULL IN", rows)
 }
 
 fn rules(stats: &StatusByRule) -> String {
@@ -136,7 +136,7 @@ fn rules(stats: &StatusByRule) -> String {
             count(rule.stats.dead),
         ]
     });
-    table("<RULE QUEUED CALLS OUTPUTS DEAD", rows)
+    table("<RULE, QUEUED, CALLS, OUTPUTS, DEAD", rows)
 }
 
 /// Returns a line for each disk that is filling up.
@@ -175,7 +175,7 @@ fn store(all: &Overview) -> String {
             time(store.full_in_ms),
         ])
     };
-    let header = "<NODE WRITTEN/s PAYLOAD/s COMMITS/s TODAY BUDGET LIVE FILES LIMIT FULL-IN";
+    let header = "<NODE, WRITTEN/s, PAYLOAD/s, COMMITS/s, TODAY, BUDGET, LIVE, FILES, LIMIT, FULL IN";
     let status = table(header, all.nodes.iter().filter_map(row));
     format!("{status}\n{}", flows(all.flows.iter().filter(|flow| flow.is_stored)))
 }

@@ -7,10 +7,12 @@ use std::{
 
 use clap::Args;
 use primer_broker::{admin::inspect::commands, diagnostics::model::Traced};
+use primer_diagnostic::Diagnostic;
 use serde_json::json;
 
 use crate::{
     control::{Control, Target, print},
+    report,
     table::plain,
     units,
 };
@@ -33,8 +35,23 @@ pub(crate) struct Trace {
 
 pub(crate) fn run(trace: &Trace) -> anyhow::Result<ExitCode> {
     let mut control = Control::open(&trace.target)?;
+    note_unknown_client(&mut control, &trace.client)?;
     Tracer::new(&trace.client, None).print(&mut control, &trace.target, trace.duration)?;
     control.end().map(|()| ExitCode::SUCCESS)
+}
+
+/// Prints a note if no client has this ID, because the trace stays empty until such a client connects.
+fn note_unknown_client(control: &mut Control, name: &str) -> anyhow::Result<()> {
+    let why = control.call(&commands::AskWhy { client: name.to_owned(), topic: None, publish: None })?;
+    let hint = if !why.user_clients.is_empty() {
+        format!("{name:?} is a user name; pass the ID of one of its clients: {}", plain(&why.user_clients.join(", ")))
+    } else if why.steps.iter().any(|step| step.name == "session") {
+        "pass a client ID, not a user name; run `primer client ls` to list the clients".to_owned()
+    } else {
+        return Ok(());
+    };
+    report::note(Diagnostic::new(format!("no client has the ID {name:?}; waiting for it to connect")).with_hint(hint));
+    Ok(())
 }
 
 /// Reader of a trace.
@@ -60,7 +77,7 @@ impl Tracer {
             remark(format!("     tracing {}", self.client));
         }
         if left_out > 0 {
-            remark(format!("     {left_out} lines skipped"));
+            remark(format!("     {} skipped", units::count_of(left_out, "line")));
         }
         if !similar.is_empty() && similar != self.similar {
             remark(format!("     no messages on this topic yet; similar topics: {similar:?}"));

@@ -178,7 +178,7 @@ pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
             let One { name, target } =
                 asking.confirm(|one| format!("Delete log {:?} and all its records?", one.name))?;
             control::show(&target, &DeleteLog { name }, |log| {
-                format!("deleted log {:?} ({} records)\n", log.name, log.messages)
+                format!("deleted log {:?} ({})\n", log.name, crate::units::count_of(log.messages, "record"))
             })
         }
         LogCommand::ForceClose(ForceClose { name, accept_loss, target }) => {

@@ -276,8 +276,8 @@ impl Last {
         })?;
         if pages.hidden > 0 {
             report::note(format!(
-                "{} records are hidden because you do not have read access to their topics",
-                pages.hidden
+                "{} hidden because you do not have read access to the topic",
+                crate::units::count_of(pages.hidden, "record")
             ));
         }
         pages.control.end()
@@ -312,7 +312,8 @@ fn tell_gap(skipped: Option<u64>) {
     match skipped {
         Some(0) => report::note("offsets skip ahead here because the log resumed after a disk was lost"),
         Some(count) => {
-            report::warning(format!("skipped {count} records that are deleted, corrupt or on an unreachable node"));
+            let records = crate::units::count_of(count, "record");
+            report::warning(format!("skipped {records} (deleted, corrupt or on an unreachable node)"));
         }
         None => {}
     }

@@ -81,7 +81,7 @@ pub(super) fn log(log: &LogInfo) -> String {
     let limits = [
         log.definition.max_age.map(|age| units::span(units::millis(age))),
         Some(units::bytes(log.definition.max_bytes)),
-        log.definition.max_messages.map(|count| format!("{} records", units::count(count))),
+        log.definition.max_messages.map(|count| units::count_of(units::count(count), "record")),
     ];
     let dead_letters = format!("{} in queue $dead/$log/{name}", units::count(log.dead_letters));
     let lines = [

@@ -14,7 +14,7 @@ use super::Named;
 use crate::{
     control::{Control, Target, print},
     report,
-    table::{Align, Table, plain, terminal_width},
+    table::{Align, Table, cut, plain, terminal_width},
     units,
 };
 
@@ -23,6 +23,9 @@ const PAGE: usize = 200;
 
 /// Number of bytes of each payload to request for a table: the longest line of a terminal.
 const PAYLOAD_SHOWN: usize = 512;
+
+/// Maximum width of the ERROR column, in characters. `--full` prints the whole error.
+const ERROR_SHOWN: usize = 80;
 
 /// Options of `primer queue browse`.
 #[derive(Debug, Args)]
@@ -101,7 +104,8 @@ pub(super) fn run(look: &BrowseArgs) -> anyhow::Result<ExitCode> {
     }
     print(&look.target, &all, |all| people(&all.messages, look.full))?;
     if all.unreadable > 0 && !look.target.json {
-        report::warning(format!("failed to read {} messages due to corrupt records or a disk error", all.unreadable));
+        let unreadable = units::count_of(all.unreadable, "message");
+        report::warning(format!("failed to read {unreadable} due to corrupt records or a disk error"));
     }
     Ok(if all.messages.is_empty() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
@@ -113,25 +117,38 @@ fn people(messages: &[QueuedMessage], full: bool) -> String {
     if messages.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(&[
+    let mut columns = vec![
         ("POSITION", Align::Right),
         ("AGE", Align::Right),
         ("PRIORITY", Align::Right),
         ("STATE", Align::Left),
         ("TOPIC", Align::Left),
         ("PAYLOAD", Align::Left),
-    ]);
+    ];
+    let has_errors = messages.iter().any(|message| error(message).is_some());
+    if has_errors {
+        columns.insert(columns.len() - 1, ("ERROR", Align::Left));
+    }
+    let mut table = Table::new(&columns);
     for message in messages {
-        table.row(vec![
+        let mut row = vec![
             message.position.to_string(),
             units::age(Some(message.time_unix_ms)),
             message.priority.to_string(),
             state(message),
             plain(&message.topic),
-            payload(message),
-        ]);
+        ];
+        row.extend(has_errors.then(|| cut(&plain(error(message).unwrap_or("-")), ERROR_SHOWN)));
+        row.push(payload(message));
+        table.row(row);
     }
     table.print(terminal_width())
+}
+
+/// Returns the explanation that a rule, a worker or a bridge attached to a dead letter.
+fn error(message: &QueuedMessage) -> Option<&str> {
+    message.dead.as_ref()?;
+    message.headers.iter().rfind(|[name, _]| name == "primer-reason").map(|[_, value]| value.as_str())
 }
 
 /// Returns the state of a message, or the reason why it is a dead letter.

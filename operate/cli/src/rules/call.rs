@@ -61,7 +61,10 @@ pub(super) fn shown(index: u64, call: &RuleCall) -> String {
     if !call.state.is_empty() {
         line("state", &format!("changed: {}", cut(&plain(&call.state.join(", ")))));
     }
-    line("took", &format!("{} operations, {}", units::count(call.operations), micros(call.micros as f64)));
+    line(
+        "took",
+        &format!("{}, {}", units::count_of(units::count(call.operations), "operation"), micros(call.micros as f64)),
+    );
     shown
 }
 

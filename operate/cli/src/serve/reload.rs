@@ -3,18 +3,17 @@
 //! An invalid configuration changes nothing. A valid one has [parts](Part), and each part changes as a whole or stays
 //! as it was.
 
-use std::{net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::bail;
 use primer::internal::frontend::{CommandError, Router};
 use primer_broker::{
     Broker,
     access::{AccessFiles, Guard},
-    admin::console::Actor,
     commands::config::{KeyChange, Reload, Reloaded},
 };
 use primer_config::{Access, Difference, Flags, Settings};
-use primer_diagnostic::Diagnostic;
+use primer_diagnostic::{Diagnostic, with_inline_hint};
 use primer_login::HookMemory;
 use tokio::sync::{mpsc, oneshot};
 
@@ -111,7 +110,7 @@ impl InEffect {
 
 /// Returns an entry for [`Reloaded::failed`], which has no separate field for hints.
 fn failure(what: &str, error: impl Into<anyhow::Error>) -> String {
-    report::inline(report::diagnose(&error.into()).context(what))
+    with_inline_hint(&report::diagnose(&error.into()).context(what))
 }
 
 fn key_change(difference: Difference) -> KeyChange {
@@ -136,7 +135,7 @@ impl Running<'_> {
         let mut outcome = tokio::task::block_in_place(|| self.apply(in_effect));
         match &mut outcome {
             Ok(reloaded) => {
-                self.tell(reloaded, if reply.is_some() { "reload" } else { "SIGHUP" });
+                self.tell(reloaded, if reply.is_some() { "command" } else { "SIGHUP" });
                 // The rules log their own result.
                 #[cfg(feature = "rules")]
                 for (name, why) in &self.services.mapping.reload().await.failed {
@@ -187,7 +186,7 @@ impl Running<'_> {
         let since_start = in_effect.started.differences(&new).into_iter();
         reloaded.needs_restart = since_start.filter(|one| !one.is_live).map(key_change).collect();
         reloaded.warnings.extend(self.guard.unused_files());
-        reloaded.warnings.extend(new.warnings.iter().map(report::inline));
+        reloaded.warnings.extend(new.warnings.iter().map(|warning| with_inline_hint(&warning.into())));
         Ok(reloaded)
     }
 
@@ -195,8 +194,9 @@ impl Running<'_> {
         let sessions = self.broker.set_limits(self.process.options(new)?)?;
         if sessions > 0 {
             reloaded.warnings.push(format!(
-                "{sessions} sessions exceed the new queue limits; they keep their messages and previous limits until \
-                 their backlog drains"
+                "the new queue limits are exceeded by {}; a session keeps its messages and previous limits until its \
+                 backlog drains",
+                crate::units::count_of(sessions, "session")
             ));
         }
         if let Some((registry, devices)) = self.services.registry.as_ref().zip(new.devices.as_ref()) {
@@ -278,13 +278,12 @@ impl Running<'_> {
 
     /// Writes the outcome to the log, and the changed keys to the audit trail.
     fn tell(&self, reloaded: &Reloaded, cause: &str) {
-        let mut what = "configuration reload".to_owned();
+        let mut what = format!("configuration reload ({cause})");
         for KeyChange { key, change } in &reloaded.applied {
             tracing::info!(setting = %key, %change, "applied new setting");
             what = format!("{what}, {key}");
         }
-        let actor = Actor { name: cause.into(), peer: (Ipv4Addr::LOCALHOST, 0).into() };
-        self.broker.console().note_change(&actor, &what);
+        self.broker.console().note_reload(&what);
         reloaded.failed.iter().for_each(|error| tracing::error!(%error, "failed to apply part of the configuration"));
         for KeyChange { key, change } in &reloaded.needs_restart {
             tracing::warn!(setting = %key, %change, "new setting requires a restart");

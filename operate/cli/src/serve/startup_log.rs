@@ -42,7 +42,7 @@ pub(super) fn tell(settings: &Settings, guard: &Guard, broker: &Broker, begun: I
 
 /// Notifies the service manager that the broker serves.
 pub(super) fn tell_ready(broker: &Broker) {
-    crate::systemd::tell_ready(&format!("Serving {} listeners", broker.entrances().len()));
+    crate::systemd::tell_ready(&format!("Serving {}", crate::units::count_of(broker.entrances().len(), "listener")));
 }
 
 /// Logs where a listener serves, and for which clients.

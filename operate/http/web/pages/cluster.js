@@ -123,7 +123,8 @@ export function Cluster() {
   }
   const nodes = [...data.nodes].sort((a, b) => a.zone.localeCompare(b.zone) || a.name.localeCompare(b.name));
   const absent = data.nodes.filter(isAbsent).length;
-  const calm = `All ${data.nodes.length} nodes ${ready?.is_ready ? 'are in sync' : 'are reachable'}`;
+  const allNodes = nodes.length === 2 ? 'Both nodes' : `All ${nodes.length} nodes`;
+  const calm = `${allNodes} ${ready?.is_ready ? 'are in sync' : 'are reachable'}`;
   const title = absent ? `${plural(absent, 'node is', 'nodes are')} unreachable` : calm;
   const zones = new Set(nodes.map(({ zone }) => zone).filter(Boolean)).size;
   const blocked = data.blocked.map(({ from, to }) => `${from} → ${to}`);

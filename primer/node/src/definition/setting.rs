@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use documented::DocumentedFields;
-use primer_core::{quantity, renamed_settings};
+use primer_core::quantity;
 use primer_diagnostic::Diagnostic;
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
@@ -43,11 +43,7 @@ pub trait Settings: Default + Serialize + DeserializeOwned + DocumentedFields {
         if Self::FIELD_NAMES.contains(&name) {
             return Self::deserialize(json!({ name: value })).map(drop).map_err(|error| error.to_string().into());
         }
-        Err(match renamed_settings::setting(name) {
-            Some(new) => format!("setting was renamed to `{new}`").into(),
-            None => Diagnostic::new("unknown setting")
-                .with_hint(format!("valid settings: {}", Self::FIELD_NAMES.join(", "))),
-        })
+        Err(Diagnostic::new("unknown setting").with_hint(format!("valid settings: {}", Self::FIELD_NAMES.join(", "))))
     }
 }
 

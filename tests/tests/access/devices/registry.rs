@@ -193,5 +193,5 @@ fn lists_select_and_page_over_registered_and_seen_devices() {
         [&shown["version"], &shown["messages"], &shown["enrolment"]],
         [&json!("3.1.1"), &json!(1), &json!("seen")]
     );
-    ran::against(&broker, "device show m2400").printed(0, &["offline for", "hall=north", "1 connections"]);
+    ran::against(&broker, "device show m2400").printed(0, &["offline for", "hall=north", "1 connection,"]);
 }

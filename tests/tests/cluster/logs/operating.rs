@@ -110,7 +110,7 @@ fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
 
     broker.kill9();
     run(&["store", "check", "--data", &broker.dir().join("data").display().to_string()], b"")
-        .printed(1, &[&format!("{skipped} unreadable records")]);
+        .printed(1, &[&format!("{skipped} unreadable record")]);
     let before = files(&broker);
     let all = std::fs::read_dir(broker.dir().join("data")).expect("a folder").flatten().map(|entry| entry.path());
     // The journal and the second copy of the state belong to the store, and name the log.
@@ -143,7 +143,7 @@ fn damage_in_the_open_file_of_a_log_is_reported() {
         std::fs::write(path, bytes).expect("written");
 
         let data = broker.dir().join("data").display().to_string();
-        run(&["store", "check", "--data", &data], b"").printed(1, &["unreadable records"]);
+        run(&["store", "check", "--data", &data], b"").printed(1, &["unreadable record"]);
         broker.start_again();
         let _line = broker.wait_for_line("a file is corrupt or missing");
         let status =

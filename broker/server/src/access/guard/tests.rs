@@ -164,7 +164,7 @@ fn a_file_that_cannot_be_used_is_named_with_its_line() {
             files: AccessFiles { password_file, acl_file, ..AccessFiles::default() },
             ..AccessOptions::default()
         };
-        crate::diagnostics::with_inline_hint(&Guard::load(options).unwrap_err().into())
+        primer_diagnostic::with_inline_hint(&Guard::load(options).unwrap_err().into())
     };
     let error = load(Some(&passwords), None);
     for word in ["invalid password file ", "/passwords: line 2: ", "\"bob\" is not hashed", "primer user hash"] {

@@ -231,6 +231,11 @@ impl Console {
         self.hub.diagnostics.note_change(&actor.identity(), "request", what);
     }
 
+    /// Records a configuration reload like [`note_change`](Self::note_change), but attributes it to the broker.
+    pub fn note_reload(&self, what: &str) {
+        self.hub.diagnostics.note_reload(what);
+    }
+
     /// Records a sign-in in the audit trail.
     pub fn note_sign_in(&self, actor: &Actor, how: &str) {
         self.hub.diagnostics.audit(AuditKind::SignIn, &actor.identity(), how);
@@ -696,7 +701,7 @@ fn outcome(
             Outcome::Committed(proof) => Ok(proof.reached()),
             Outcome::Refused { why, .. } => Err(PublishError {
                 code: refusal::code_of(&hub.settings, why),
-                text: crate::diagnostics::with_inline_hint(&why.into()),
+                text: primer_diagnostic::with_inline_hint(&why.into()),
             }),
         }
     }

@@ -14,7 +14,11 @@ use primer::{
     },
     log::{LogInfo, ReplicaInfo},
 };
-use primer_core::{humanize::span, quantity::size_text, queue::name::OF_RULES};
+use primer_core::{
+    humanize::{count_of, span},
+    quantity::size_text,
+    queue::name::OF_RULES,
+};
 use serde_json::{Map, Value};
 
 use super::overview::queue_row;
@@ -160,7 +164,9 @@ fn trouble_of_node(peer: &Peer) -> Option<Finding> {
 
 fn of_log(log: &LogInfo) -> Vec<Finding> {
     let damage = match &log.replicas[..] {
-        [ReplicaInfo { missing: Some(records @ 1..), .. }] => &format!("lost {records} records to corrupt files"),
+        [ReplicaInfo { missing: Some(records @ 1..), .. }] => {
+            &format!("lost {} to corrupt files", count_of(records, "record"))
+        }
         _ => "has corrupt blocks on this node",
     };
     let all = [
@@ -226,6 +232,7 @@ fn of_certificates(plane: &Plane, diagnostics: &Diagnostics) -> Vec<Finding> {
         let owner = format!("listener {listener}");
         alarms.extend(expiries.iter().filter_map(|expiry| expiry.alarm(&owner, plane.clock.unix_ms())));
     }
+    alarms.extend(diagnostics.client_certificates.lock().alarms(plane.clock.unix_ms(), CAUSES_MAX));
     alarms
 }
 
@@ -360,7 +367,7 @@ fn of_cause(cause: &str, incidents: &[&Incident]) -> Option<Finding> {
         MAY_NOT_SUBSCRIBE | CANNOT_SUBSCRIBE => (Warning, "subscription", "rejected from"),
         _ => (Warning, "message", "rejected from"),
     };
-    let count = count_of(incidents.iter().map(|incident| incident.count).sum(), noun);
+    let count = count_of(incidents.iter().map(|incident| incident.count).sum::<u64>(), noun);
     let clients: BTreeSet<&str> = incidents.iter().map(|incident| &*incident.client).collect();
     let names = list(clients.iter().map(|client| (*client).to_owned()));
     let mut text = format!("{count} {verb} {names} in the last minute: {cause}");
@@ -372,11 +379,6 @@ fn of_cause(cause: &str, incidents: &[&Incident]) -> Option<Finding> {
         cause: Some(cause.to_owned()),
         ..Finding::new(severity, reason, text, remedy(reason))
     })
-}
-
-/// Returns a number with a noun that takes an "s" in the plural.
-pub(super) fn count_of(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn remedy(reason: &str) -> &'static str {

@@ -5,17 +5,18 @@ use std::{collections::BTreeSet, sync::Arc};
 use primer::drops::Reason;
 use primer_core::{
     address::{Address, FilterAddress},
-    humanize::span,
+    humanize::{count_of, span},
     queue::name::is_for_operators,
     topic,
 };
-use primer_mqtt::codec::packet::QoS;
+use primer_mqtt::{ReasonCode, codec::packet::QoS};
 use serde::{Deserialize, Serialize};
 
-use super::alarms::{self, RECENT_MS, count_of};
+use super::alarms::{self, RECENT_MS};
 use crate::{
     access::{Action, Grant, Identity, Reading},
     access_control::AccessControl,
+    admin::effective_rights,
     diagnostics::{
         incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, Entry, MAY_NOT_SUBSCRIBE},
         model::{
@@ -82,8 +83,10 @@ pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -
         |entry: &Entry| entry.incident.client == cut(client) || Some(&*entry.incident.topic) == topic.map(cut);
     let incidents = hub.diagnostics.incidents.last(usize::MAX, is_related);
     let mut inquiry = Inquiry { hub, now_ms, client: cut(client), incidents, steps: Vec::new() };
+    let mut user_clients = Vec::new();
     if client != name {
         let clients: BTreeSet<&str> = candidates.iter().map(|(_, client)| cut(client)).collect();
+        user_clients.extend(clients.iter().take(SHOWN_MAX).map(|client| (*client).to_owned()));
         let clients = list(clients.into_iter().map(str::to_owned));
         let text =
             format!("checking {:?}, one of the clients that use the name {:?} ({clients})", cut(client), cut(name));
@@ -95,6 +98,7 @@ pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -
     let why = Why {
         is_ok,
         client: cut(client).to_owned(),
+        user_clients,
         node: hub.diagnostics.node_name(),
         missing: Vec::new(),
         steps: inquiry.steps,
@@ -222,7 +226,19 @@ impl Inquiry<'_> {
         // These come first, because a rejection often makes the client disconnect.
         self.refused_subscription(session.as_deref(), topic.filter(|_| !publishes))?;
         self.rejected_publish(topic)?;
-        let Some(session) = session else { return self.no_session() };
+        if let Some(topic) = topic.filter(|_| publishes)
+            && let Some(identity) = self.offline_identity(session.as_deref())
+        {
+            let who = identity
+                .username
+                .as_ref()
+                .map_or("an anonymous client".to_owned(), |name| format!("user {:?}", cut(name)));
+            let text = format!("not connected{}", self.last_contact().unwrap_or_default());
+            self.add(Warning, "connection", text, "")?;
+            self.add(Fine, "user", format!("checking the permissions of {who}"), "")?;
+            return self.publishing(&identity, topic);
+        }
+        let Some(session) = session else { return self.no_session(publishes) };
         let identity = self.connection(&session)?;
         let published = session.lock().traffic.received;
         match topic {
@@ -334,10 +350,55 @@ impl Inquiry<'_> {
         entry.is_within(RECENT_MS, self.now_ms)
     }
 
+    /// Returns the identity with which an offline client would publish: that of its session, of its last connection,
+    /// or of the user with this name. Returns `None` if the client is connected, or if its last login was rejected.
+    fn offline_identity(&self, session: Option<&SharedSession>) -> Option<Arc<Identity>> {
+        let last = self.last_connection().map(|entry| &entry.incident);
+        if last.is_some_and(|last| last.reason == CONNECT_REFUSED) {
+            return None;
+        }
+        if let Some(session) = session {
+            let state = session.lock();
+            if state.attachment.identity().is_some() || !state.is_served_here() {
+                return None;
+            }
+            if let Some(identity) = state.rights.reader() {
+                return Some(Arc::clone(identity));
+            }
+        }
+        let user = match last {
+            Some(last) => last.user.as_deref(),
+            None if self.has_account(self.client) => Some(self.client),
+            None => return None,
+        };
+        let identity = effective_rights::identity(&self.hub.access, user);
+        Some(Arc::new(Identity { client_id: self.client.into(), ..identity }))
+    }
+
+    /// Returns true if the name belongs to a user with a password, or to a registered device.
+    fn has_account(&self, name: &str) -> bool {
+        let AccessControl { authenticator, devices, .. } = &self.hub.access;
+        authenticator.guard().map_or_else(|| authenticator.knows_user(name), |guard| guard.has_account(name))
+            || devices.service().is_some_and(|service| service.login_of(name).is_some())
+    }
+
+    /// Returns a phrase that says that the user has no account, or `None` if it has one.
+    fn missing_user(&self, name: &str) -> Option<String> {
+        let guard = self.hub.access.authenticator.guard();
+        // The broker cannot list the users of a token issuer or an auth hook.
+        let has_external_users = guard.is_some_and(|guard| !guard.in_force().authorities.is_empty());
+        let problem = if has_external_users { "has no local account" } else { "does not exist" };
+        (!self.has_account(name)).then(|| format!("user {name:?} {problem}"))
+    }
+
+    /// Returns the client's last disconnect or rejected CONNECT.
+    fn last_connection(&self) -> Option<&Entry> {
+        self.own().find(|entry| entry.incident.kind == Kind::Ending || entry.incident.reason == CONNECT_REFUSED)
+    }
+
     /// Returns the last ending or refused CONNECT, as the rest of a sentence.
     fn last_contact(&self) -> Option<String> {
-        let last =
-            self.own().find(|one| one.incident.kind == Kind::Ending || one.incident.reason == CONNECT_REFUSED)?;
+        let last = self.last_connection()?;
         let what = if last.incident.kind == Kind::Ending { "closed" } else { "attempt was rejected" };
         Some(format!("; last connection {what} {} ago: {}", self.age(last), last.incident.detail))
     }
@@ -359,7 +420,7 @@ impl Inquiry<'_> {
         self.add(Fault, "subscription", format!("subscription to {topic:?} was rejected: {detail}"), hint)
     }
 
-    fn no_session(&mut self) -> Option<()> {
+    fn no_session(&mut self, publishes: bool) -> Option<()> {
         if let Some(last) = self.last_contact() {
             let hint = match self.own().next().map(|one| &one.incident).filter(|one| one.reason == CONNECT_REFUSED) {
                 // The topic of a rejected CONNECT is that of its will.
@@ -371,19 +432,31 @@ impl Inquiry<'_> {
                 }
                 Some(_) => "",
                 None => {
-                    "connect the client to run the other checks, or test its permissions with `primer acl check USER TOPIC`"
+                    "connect the client to run the other checks, or pass a topic and `--publish` to check publishing"
                 }
             };
-            return self.add(Fault, "connection", format!("not connected{last}"), hint);
+            // The client is not told whether its user name or its password was wrong, but an operator needs to know.
+            let cause = self
+                .last_connection()
+                .filter(|entry| entry.incident.detail.contains(ReasonCode::BAD_USER_NAME_OR_PASSWORD.name()))
+                .and_then(|entry| self.missing_user(entry.incident.user.as_deref()?))
+                .map_or_else(String::new, |missing_user| format!("; {missing_user}"));
+            return self.add(Fault, "connection", format!("not connected{last}{cause}"), hint);
         }
+        let Some(missing_user) = self.missing_user(self.client) else {
+            let text = format!("user {:?} exists, but has no session or recent connection", self.client);
+            return self.add(Fault, "session", text, "check the client's broker address, port and TLS settings");
+        };
         let all = self.hub.registry.all();
         let near =
             all.iter().map(|one| cut(&one.client_id)).filter(|id| id.contains(self.client) || is_near(id, self.client));
         let hint = match list(near.map(str::to_owned)) {
             near if !near.is_empty() => format!("similar client IDs: {near}"),
+            _ if publishes => "to check a client that is offline, pass its user name instead of its ID".to_owned(),
             _ => "run `primer client ls` to list the clients".to_owned(),
         };
-        self.add(Fault, "session", "no session or recent connection found for this client ID or user name", &hint)
+        let text = format!("no session or recent connection found for this client ID, and {missing_user}");
+        self.add(Fault, "session", text, &hint)
     }
 
     fn connection(&mut self, session: &SharedSession) -> Option<Arc<Identity>> {
@@ -416,7 +489,7 @@ impl Inquiry<'_> {
                 "run `primer cluster status` for details",
             ),
             (None, None) => {
-                let hint = format!("connect the client; its session holds {}", count_of(waiting as u64, "message"));
+                let hint = format!("connect the client; its session holds {}", count_of(waiting, "message"));
                 self.add(
                     Fault,
                     "connection",
@@ -663,7 +736,7 @@ impl Inquiry<'_> {
             self.add(
                 Fault,
                 "backlog",
-                format!("session queue is full ({waiting} messages)"),
+                format!("session queue is full ({})", count_of(waiting, "message")),
                 "see `sessions.max_queued_messages` and `sessions.overflow`",
             )?;
         }

@@ -22,7 +22,7 @@ fn good(name: &str) -> (ScratchDir, Authority, TlsOptions) {
 
 /// Checks that the options cause an error whose message and hint contain all of these words.
 fn says(options: &TlsOptions, words: &[&str]) {
-    let error = crate::diagnostics::with_inline_hint(&read_all(options).unwrap_err().into());
+    let error = primer_diagnostic::with_inline_hint(&read_all(options).unwrap_err().into());
     for word in words {
         assert!(error.contains(word), "{word}: {error}");
     }

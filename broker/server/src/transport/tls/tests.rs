@@ -127,7 +127,7 @@ impl Client {
     /// Connects, expects a refusal by the listener, and returns the listener's error.
     pub(super) async fn refused(self, tls: &Tls) -> String {
         let error = self.connect(tls).await.1.map(|_| ()).unwrap_err();
-        crate::diagnostics::with_inline_hint(&crate::transport::origin::tls_failure(error))
+        primer_diagnostic::with_inline_hint(&crate::transport::origin::tls_failure(error))
     }
 }
 
