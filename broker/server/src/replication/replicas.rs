@@ -11,7 +11,7 @@ use primer::{
         cluster::{
             Confirmation, NodeId,
             session::{
-                MessageId, MessageIdSet, Purpose, Report, SessionReplica,
+                FetchMode, MessageId, MessageIdSet, Purpose, Report, SessionReplica,
                 admission::DiskHealth,
                 claim, new_writer,
                 ownership::{Moving, Ownership},
@@ -157,21 +157,23 @@ pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
         return Vec::new();
     };
     let was_catching_up = replica.messages.is_catching_up();
-    replica.messages.pace_fetch(is_short_of_space && !is_offline);
-    let mut reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
+    let fetch_mode = match (is_offline, is_short_of_space) {
+        (true, _) if is_disk_failing => FetchMode::Unwritable,
+        (true, true) => FetchMode::Declined,
+        (false, true) => FetchMode::Paced,
+        (_, false) => FetchMode::Eager,
+    };
+    replica.messages.set_fetch_mode(fetch_mode);
+    let reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
     let has_caught_up = was_catching_up && !replica.messages.is_catching_up();
-    if is_offline && is_disk_failing {
-        replica.messages.cancel_fetch(&mut reports);
-    } else if is_offline && is_short_of_space {
-        replica.messages.decline_fetch(&mut reports);
-    }
     // Messages that came and went without a write do not justify one now.
     let must_write = state.durable.as_mut().is_some_and(|durable| durable.take_has_stored_gone());
     replica.store_done(state.durable.as_deref_mut(), must_write);
     replica.store_gaps(state.durable.as_deref_mut());
     // Share groups promise no order (MQTT 5.0, 4.6), so their jobs do not wait for the return of a silent node.
     let has_filter = |is_shared| state.subscriptions.filters().any(|filter| filter.starts_with(SHARE) == is_shared);
-    if has_caught_up && has_filter(true) && !has_filter(false) {
+    let may_fetch = matches!(fetch_mode, FetchMode::Eager | FetchMode::Paced);
+    if has_caught_up && may_fetch && has_filter(true) && !has_filter(false) {
         replica.messages.stop_waiting();
     }
     if has_caught_up || replica.messages.held_back() > 0 {

@@ -77,6 +77,20 @@ impl DeliveryPath {
     }
 }
 
+/// How a catch-up fetches messages, depending on the state of the host's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FetchMode {
+    /// Requests one page after another.
+    Eager,
+    /// Requests a page only when the client has nothing else to receive. For a nearly full disk.
+    Paced,
+    /// Requests nothing, and new messages neither wait for a catch-up nor start one. For an offline client on a nearly
+    /// full disk.
+    Declined,
+    /// Requests nothing. For an offline client on a disk that accepts no writes.
+    Unwritable,
+}
+
 /// Replica without messages and work. It knows how to number and address the next message.
 #[derive(Debug, Default)]
 pub struct ReplicaStub {
@@ -120,6 +134,7 @@ pub struct SessionReplica {
     /// Last message that was lost here. The next offer then comes with a catch-up.
     lost: Option<MessageId>,
     catch_up: Option<Box<CatchUp>>,
+    fetch_mode: FetchMode,
     order: SendOrder,
     gaps: Gaps,
     rounds: u64,
@@ -149,6 +164,7 @@ impl SessionReplica {
             offer_pause_ms: OFFER_PAUSE_MS.first,
             lost: None,
             catch_up: None,
+            fetch_mode: FetchMode::Eager,
             order: SendOrder::default(),
             gaps: Gaps::default(),
             rounds: writer,
@@ -267,6 +283,10 @@ impl SessionReplica {
             return Some(position);
         }
         if self.order.first_reserved().is_none() {
+            // Each reserve is a jump in the positions. Many of them would make a long backlog too sparse for bitmaps.
+            if self.fetch_mode == FetchMode::Declined {
+                return Some(end);
+            }
             // The search so far may have failed for lack of room, and has delayed no new message.
             catch_up.search_anew(now_ms);
         }
@@ -385,31 +405,9 @@ impl SessionReplica {
         out
     }
 
-    /// Sets the pace of a catch-up for the next [`poll`](Self::poll). If the host is short of space, a page is requested
-    /// only when the client has nothing else to receive.
-    pub fn pace_fetch(&mut self, is_short_of_space: bool) {
-        if let Some(catch_up) = &mut self.catch_up {
-            catch_up.is_paused = is_short_of_space && self.order.may_send();
-        }
-    }
-
-    /// Removes a request for messages from the reports of a [`poll`](Self::poll), because the host has no place for
-    /// them. Each new message would otherwise bring a whole page of the backlog over the link.
-    ///
-    /// The catch-up ends, and gives no message up. The next offer begins another one, and so does the client.
-    pub fn cancel_fetch(&mut self, reports: &mut Vec<(NodeId, Report)>) {
-        let is_fetching = reports.extract_if(.., |(_, report)| report.purpose == Purpose::Fetch).count() > 0;
-        if is_fetching {
-            self.catch_up = None;
-            self.order.end_parking();
-        }
-    }
-
-    /// Like [`cancel_fetch`](Self::cancel_fetch), for a host that is short of space but still accepts new messages.
-    /// These don't start another catch-up each.
-    pub fn decline_fetch(&mut self, reports: &mut Vec<(NodeId, Report)>) {
-        self.is_new_holder &= reports.iter().all(|(_, report)| report.purpose != Purpose::Fetch);
-        self.cancel_fetch(reports);
+    /// Sets how missing messages are fetched. The host calls this before each [`poll`](Self::poll).
+    pub const fn set_fetch_mode(&mut self, mode: FetchMode) {
+        self.fetch_mode = mode;
     }
 
     /// Returns a report of progress for each node with messages, even if no further message is done.
@@ -587,6 +585,7 @@ impl SessionReplica {
 
     fn poll_catch_up(&mut self, now_ms: u64, view: &View, out: &mut Vec<(NodeId, Report)>) {
         let Some(catch_up) = self.catch_up.as_mut().filter(|catch_up| !catch_up.is_suspended()) else { return };
+        catch_up.is_paused = self.fetch_mode == FetchMode::Paced && self.order.may_send();
         if catch_up.awaits_client() {
             return;
         }
@@ -607,6 +606,12 @@ impl SessionReplica {
             Step::Wait => {}
             Step::Ask(purpose) => self.replies.extend(view.others().map(|node| (node, purpose))),
             Step::Fetch(_, held) if self.defers_backlog && held.len() >= LARGE_BACKLOG_MESSAGES => catch_up.suspend(),
+            // No message is given up. The next offer starts another catch-up, and so does the client's return.
+            Step::Fetch(..) if matches!(self.fetch_mode, FetchMode::Declined | FetchMode::Unwritable) => {
+                self.is_new_holder &= self.fetch_mode == FetchMode::Unwritable;
+                self.catch_up = None;
+                self.order.end_parking();
+            }
             Step::Fetch(node, held) => {
                 out.push((node, Report { held, ..Report::empty(Purpose::Fetch) }));
             }

@@ -199,7 +199,7 @@ fn a_spare_copy_takes_its_place_among_the_fetched_messages() {
 fn requests_page(replica: &mut SessionReplica, now_ms: u64, view: &View, at_peer: &[u64]) -> bool {
     let mut is_requested = false;
     for _ in 0..2 {
-        replica.pace_fetch(true);
+        replica.set_fetch_mode(FetchMode::Paced);
         for (_, report) in replica.poll(now_ms, view) {
             is_requested |= report.purpose == Purpose::Fetch;
             if let Purpose::Ask(round) = report.purpose {
@@ -229,6 +229,18 @@ fn full_disk_requests_page_only_when_client_is_idle() {
     assert!(!requests_page(&mut replica, 2 * FETCH_TIMEOUT_MS, &view, &at_peer));
     assert_eq!(deliver(&mut replica, 2 * FETCH_TIMEOUT_MS), [1]);
     assert!(requests_page(&mut replica, 2 * FETCH_TIMEOUT_MS, &view, &at_peer));
+}
+
+/// Regression: each declined catch-up left a jump in the positions. The sparse backlog then used so much memory that
+/// eviction stopped sparing small users.
+#[test]
+fn declined_catch_up_keeps_positions_contiguous() {
+    let (mut replica, view) = leader(0);
+    replica.set_fetch_mode(FetchMode::Declined);
+    replica.handle_report(&view, OTHER, &peer_report(Purpose::Offer, &[1]));
+    assert!(replica.is_catching_up());
+    let message_id = replica.next_message_id();
+    assert_eq!(replica.admit(0, message_id, PUBLISHED, 5), Some(5));
 }
 
 /// Regression: fetched messages waited behind an evicted one until the whole backlog had been fetched.

@@ -142,6 +142,9 @@ impl Site {
             let snapshot = process.enter(|| process.broker.as_ref().unwrap().console().snapshot());
             let drops: Vec<_> = snapshot.drops.iter().filter(|(_, count)| *count > 0).collect();
             println!("memory: {} bytes, drops: {drops:?}, {:?}", snapshot.memory_bytes, snapshot.store);
+            for session in process.enter(|| Vec::from_iter(process.broker.as_ref().unwrap().console().sessions())) {
+                println!("  {}: {} queued, {} dropped", session.id, session.waiting, session.dropped);
+            }
         }
     }
 
