@@ -258,7 +258,7 @@ impl Importer {
 
     /// Submits the draft if it is large enough, and waits while too many drafts are on their way to the disk.
     pub(super) fn write(&mut self) -> Result<(), DumpError> {
-        if self.draft.len() < DRAFT_BYTES && self.changes < DRAFT_CHANGES {
+        if self.draft.weight() < DRAFT_BYTES && self.changes < DRAFT_CHANGES {
             return Ok(());
         }
         self.submit()?;

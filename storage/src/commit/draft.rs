@@ -157,7 +157,8 @@ impl Draft {
     }
 
     /// Returns the approximate memory use in bytes.
-    pub(crate) const fn weight(&self) -> usize {
+    #[must_use]
+    pub const fn weight(&self) -> usize {
         self.memory.len() + self.changes_len
     }
 
