@@ -1,4 +1,4 @@
-//! Statistics of bridges for the whole cluster (docs/design/operation.md#cluster-wide-answers): the state from the node
+//! Statistics of bridges for the whole cluster (docs/design/operation.md#cluster-wide-queries): the state from the node
 //! that runs a bridge, and the sum of the counters of all nodes.
 
 use std::{collections::BTreeMap, sync::Arc};

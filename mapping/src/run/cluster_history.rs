@@ -1,4 +1,4 @@
-//! Last messages of a rule in the whole cluster (docs/design/operation.md#cluster-wide-answers). Only the node that has
+//! Last messages of a rule in the whole cluster (docs/design/operation.md#cluster-wide-queries). Only the node that has
 //! run a rule on a message has that message in its history.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Commands about the state of a rule, for the whole cluster (docs/design/operation.md#cluster-wide-answers). A rule
+//! Commands about the state of a rule, for the whole cluster (docs/design/operation.md#cluster-wide-queries). A rule
 //! with a replicated queue has one state, at the leader of the queue. Any other rule has a separate state at each node.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Rules with their statistics, of this node and of the whole cluster (docs/design/operation.md#cluster-wide-answers).
+//! Rules with their statistics, of this node and of the whole cluster (docs/design/operation.md#cluster-wide-queries).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Traces of rule calls in the whole cluster (docs/design/operation.md#cluster-wide-answers). A rule runs at the leader
+//! Traces of rule calls in the whole cluster (docs/design/operation.md#cluster-wide-queries). A rule runs at the leader
 //! of its queue, or at the node of each publisher, and so rarely at the node that is asked.
 //!
 //! A call to another node is short. A trace is therefore a series of rounds, and misses the calls between two rounds.

@@ -1,4 +1,4 @@
-//! Times that look like milliseconds since 1970, and are not the time of day (docs/design/cluster.md#kinds-of-time).
+//! Times that look like milliseconds since 1970, and are not the time of day (docs/design/cluster.md#clock-types).
 //!
 //! Each kind has a type of its own, so that the compiler refuses one in the place of another. The clock of the node
 //! makes the values. They become numbers where bytes are encoded, and where two kinds are compared on purpose.

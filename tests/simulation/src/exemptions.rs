@@ -26,7 +26,7 @@ pub(crate) enum Reason {
     /// log.
     OnlyReplica,
     /// The same disk goes back to an image, so that the log has two histories. The records of the one that loses come
-    /// behind newer ones (docs/design/logs.md#old-disks).
+    /// behind newer ones (docs/design/logs.md#stale-disks).
     TwoHistories,
     /// The only other node could not store anything since its start, so nobody notices that this disk has gone back.
     /// The log gives out offsets again, and a reader that has had the lost records passes over as many new ones.

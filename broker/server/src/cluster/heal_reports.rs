@@ -1,4 +1,4 @@
-//! Reports about network partitions, from all nodes (docs/design/operation.md#cluster-wide-answers).
+//! Reports about network partitions, from all nodes (docs/design/operation.md#cluster-wide-queries).
 
 use std::sync::Arc;
 

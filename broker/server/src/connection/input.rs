@@ -26,7 +26,7 @@ pub(super) struct InputCharges {
 
 /// Returns true for short input that starts with a publish. If several connections become readable together, the
 /// runtime polls the last one first. Without this check, a publish could overtake a SUBSCRIBE that another client had
-/// sent earlier (docs/design/broker.md#taking-turns). Clients that publish a lot are not delayed.
+/// sent earlier (docs/design/broker.md#scheduling). Clients that publish a lot are not delayed.
 pub(super) fn lets_others_first(bytes: &[u8]) -> bool {
     bytes.len() <= YIELD_BYTES_MAX && bytes.first().is_some_and(|first| first >> 4 == PUBLISH)
 }

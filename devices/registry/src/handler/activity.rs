@@ -1,4 +1,4 @@
-//! Counters of a device in the whole cluster (docs/design/operation.md#cluster-wide-answers). Each node counts what the
+//! Counters of a device in the whole cluster (docs/design/operation.md#cluster-wide-queries). Each node counts what the
 //! device does there.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Answers about the whole cluster (docs/design/operation.md#cluster-wide-answers). The parameter `node` narrows an
+//! Answers about the whole cluster (docs/design/operation.md#cluster-wide-queries). The parameter `node` narrows an
 //! answer to one node, and the header `x-missing-nodes` names the nodes that have not answered.
 
 use std::sync::Arc;

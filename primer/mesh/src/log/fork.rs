@@ -1,4 +1,4 @@
-//! Search for the fork at a node whose disk has gone back to an older image (docs/design/logs.md#old-disks).
+//! Search for the fork at a node whose disk has gone back to an older image (docs/design/logs.md#stale-disks).
 //!
 //! The node may have gone on alone, and given out offsets under which the log has other records. The history of the
 //! other nodes wins, because their readers and groups have their positions in it. This node finds the first record that

@@ -1076,7 +1076,7 @@ impl<W> QueueReplica<W> {
 ///
 /// A rule, a delay or a dead letter turns a message into a new one. After a cut, the end of the old message takes a
 /// few bytes, and the new one waits behind a backlog. Other nodes would delete the old message before they have the new
-/// one, and the loss of the leader's disk would then lose both (docs/design/replication.md#results-before-ends).
+/// one, and the loss of the leader's disk would then lose both (docs/design/replication.md#deferred-completion).
 impl<W> QueueReplica<W> {
     /// Hides the end of a message, and those of the earlier messages of its writer. That has no effect unless the local
     /// node is the leader: any other node would make the leader dispatch the messages again.

@@ -7,7 +7,7 @@
 //! partition are all the same merge.
 //!
 //! The host keeps the messages in a queue, and passes only their positions. The replica says where each message goes,
-//! and which one the client gets next (docs/design/replication.md#order).
+//! and which one the client gets next (docs/design/replication.md#ordering).
 
 pub mod absences;
 pub mod admission;

@@ -1,4 +1,4 @@
-//! Position of a reader, and the check that its offset still means the same record (docs/design/logs.md#old-disks).
+//! Position of a reader, and the check that its offset still means the same record (docs/design/logs.md#stale-disks).
 
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@
 //!
 //! A program without a frontend knows no sessions, retained messages or bridges. If its cluster has a broker, the
 //! message therefore goes to the queue of the delayed messages, from which one broker publishes it
-//! (docs/design/cluster.md#programs).
+//! (docs/design/cluster.md#embedded-nodes).
 
 use std::{borrow::Cow, sync::Arc, task::Waker};
 

@@ -191,7 +191,7 @@ enum File {
 struct Access {
     is_read_only: bool,
     /// True if all pages are checked first. A check after the opening would be too late: redb would have followed
-    /// unverified page numbers, and a damaged one can make it allocate 4 GiB (docs/design/storage.md#damage).
+    /// unverified page numbers, and a damaged one can make it allocate 4 GiB (docs/design/storage.md#corruption).
     verifies: bool,
 }
 

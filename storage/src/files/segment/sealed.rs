@@ -47,7 +47,7 @@ pub(super) struct Sealed {
     number: u64,
     pub(super) bounds: Bounds,
     link: Mutex<Link>,
-    /// The first opening verifies the pages (docs/design/storage.md#damage).
+    /// The first opening verifies the pages (docs/design/storage.md#corruption).
     is_unverified: AtomicBool,
 }
 

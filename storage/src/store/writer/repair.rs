@@ -1,4 +1,4 @@
-//! Damage under a running store: finds it, and goes on with the sound rows (docs/design/storage.md#damage).
+//! Damage under a running store: finds it, and goes on with the sound rows (docs/design/storage.md#corruption).
 //!
 //! 1. A read, a write or the scrub meets a bad page, and reports the segment.
 //! 2. The writer leaves the segment if it is the active one, and searches the file for sound rows, in steps.

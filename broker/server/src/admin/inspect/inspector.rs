@@ -1,4 +1,4 @@
-//! Answers about the whole cluster (docs/design/operation.md#cluster-wide-answers). A broker that is alone is a cluster
+//! Answers about the whole cluster (docs/design/operation.md#cluster-wide-queries). A broker that is alone is a cluster
 //! of one.
 
 use std::{

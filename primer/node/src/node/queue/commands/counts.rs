@@ -1,4 +1,4 @@
-//! Counters of queues for the whole cluster (docs/design/operation.md#cluster-wide-answers).
+//! Counters of queues for the whole cluster (docs/design/operation.md#cluster-wide-queries).
 //!
 //! Each replica counts its copies too, so a plain sum would count a message twice. The leader reports the messages of
 //! a queue. The other nodes add only the messages that they have turned away, which the leader never sees.
