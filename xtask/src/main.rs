@@ -46,7 +46,7 @@ cargo xtask package [--bin FILE] [--native FILE] [--out DIR]
                                  a package for Debian: of FILE, or of a program that it builds as it is shipped
 cargo xtask crates               the packages of the crates, and programs that are built from them alone
 cargo xtask release [--profile NAME] [--native FILE] [amd64] [arm64] [armhf]
-                                 a package for Debian, a static program, an image and a wheel for each processor";
+                                 a Debian package, static binary, image, wheel and SBOM for each architecture";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

@@ -1,7 +1,7 @@
 //! `cargo xtask release`: all files of a release, in `target/dist-files`.
 //!
 //! Each processor gets a Debian package, an archive with the static program, a container image and a Python wheel. Each
-//! of these has the licences. `SHA256SUMS` lists them all.
+//! of these has the licences. Each processor also gets a CycloneDX SBOM. `SHA256SUMS` lists them all.
 
 use std::{
     fs,
@@ -22,6 +22,9 @@ const IMAGE_BUILDERS: [&str; 3] = ["buildah", "podman", "docker"];
 
 /// Files of the repository that go with the static program.
 const DOCUMENTS: [&str; 3] = ["CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"];
+
+/// Generates the software bill of materials (SBOM).
+const SBOM_TOOL: &str = "cargo-cyclonedx@0.5.10";
 
 /// Tools and folders of one release.
 struct Release<'a> {
@@ -66,6 +69,7 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
     release.begin()?;
     for processor in processors {
         release.build_package(processor)?;
+        release.write_sbom(processor)?;
         let folder = release.build_static(processor)?;
         release.pack_archive(processor, &folder)?;
         release.pack_image(processor, &folder)?;
@@ -75,13 +79,14 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
 }
 
 impl Release<'_> {
-    /// Empties the folder, so that the checksums cover no file of an earlier run. Installs the tools for wheels now,
-    /// because the builds take long.
+    /// Empties the folder, so that the checksums cover no file of an earlier run. Installs the tools for wheels and
+    /// SBOMs now, because the builds take long.
     fn begin(&self) -> Result<()> {
         if self.out.exists() {
             fs::remove_dir_all(&self.out).with_context(|| self.out.display().to_string())?;
         }
         fs::create_dir_all(&self.out).with_context(|| self.out.display().to_string())?;
+        build::run(self.workspace.cargo(&["install", "--quiet", "--locked", SBOM_TOOL, "--root"]).arg(&self.work))?;
         build::run(Command::new("python3").args(["-m", "venv"]).arg(self.work.join("venv")))
             .context("the wheel needs Python with its module venv")?;
         build::run(self.pip().args(["install", "--quiet", "--requirement", "packaging/python/requirements-build.txt"]))
@@ -92,6 +97,18 @@ impl Release<'_> {
         let program = processor.build(self.workspace, self.profile, &[])?;
         let package = package::pack(self.workspace, &program, &self.native, &self.work)?;
         copy_into(&package, &self.out)
+    }
+
+    /// The tool has no option for an output directory. It writes a file next to the manifest of every binary in the
+    /// workspace, so `.gitignore` lists those files.
+    fn write_sbom(&self, processor: &Processor) -> Result<()> {
+        let mut tool = Command::new(self.work.join("bin/cargo-cyclonedx"));
+        tool.args(["cyclonedx", "--format", "json", "--spec-version", "1.5", "--describe", "binaries"]);
+        build::run(tool.args(["--target", processor.target]).current_dir(self.workspace.root()))?;
+        let generated = self.workspace.root().join("operate/daemon/primer_bin.cdx.json");
+        let sbom = self.out.join(format!("primer_{}_{}.cdx.json", self.version, processor.debian));
+        fs::copy(&generated, sbom).with_context(|| format!("failed to copy {}", generated.display()))?;
+        Ok(())
     }
 
     /// Returns a folder with the static program and its documents.

@@ -4,6 +4,7 @@
 
 mod key;
 mod remote_keys;
+mod signature;
 mod token;
 
 use std::{fs::File, io::Read, path::Path, sync::Arc};

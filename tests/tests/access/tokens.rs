@@ -81,6 +81,7 @@ fn a_token_cannot_choose_its_algorithm_or_its_key() {
         Signer::with_secret(&place, &issuer.public_pem()).token(&claims),
         mallory.token_with(json!({"jwk": mallory.jwk("k")}), &claims),
         issuer.token_with(json!({"crit": ["x"], "x": 1}), &claims),
+        issuer.token_with(json!({"b64": false}), &claims),
     ] {
         assert_eq!(code_of(&broker, &token), WRONG, "{token}");
     }

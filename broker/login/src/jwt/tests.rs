@@ -56,6 +56,14 @@ fn the_example_of_the_rfc_is_valid_and_no_change_of_a_character_is() {
     }
 }
 
+/// A process has only one provider, and it belongs to the program that embeds the broker.
+#[test]
+fn verification_does_not_install_crypto_provider() {
+    let keys = Tokens::load(&options(&[])).unwrap().keys;
+    assert!(Token::parse(HS256.as_bytes()).unwrap().verified_claims(&keys).is_some());
+    assert!(jsonwebtoken::crypto::CryptoProvider::try_get_default().is_none());
+}
+
 #[test]
 fn a_key_set_yields_only_keys_for_supported_signatures() {
     let count = |more: Value, is_private| {

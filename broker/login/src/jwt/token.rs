@@ -1,10 +1,11 @@
-//! Token in a password, and the choice of the keys that may have signed it. `jsonwebtoken` reads and verifies it.
-//! The parent module checks its claims.
+//! Token in a password, and the choice of the keys that may have signed it. `jsonwebtoken` parses it, `ring`
+//! verifies its signature, and the parent module checks its claims.
 
-use jsonwebtoken::{AlgorithmFamily, Header, Validation};
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use jsonwebtoken::{AlgorithmFamily, Header};
 use serde_json::{Map, Value};
 
-use super::key::Key;
+use super::{key::Key, signature};
 
 /// Token that is not verified yet.
 pub(super) struct Token<'p> {
@@ -38,17 +39,18 @@ impl<'p> Token<'p> {
 
     /// Returns the claims if one of the keys has signed the token.
     pub(super) fn verified_claims(&self, keys: &[Key]) -> Option<Map<String, Value>> {
-        // No extension is supported (RFC 7515, section 4.1.11).
-        if self.header.crit.is_some() {
+        // No extension is supported (RFC 7515, section 4.1.11), including unencoded payloads (RFC 7797).
+        if self.header.crit.is_some() || self.header.extras.get::<bool>("b64").ok()? == Some(false) {
             return None;
         }
-        // The caller checks the claims, by the clock of the node and with a reason for each refusal.
-        let mut validation = Validation::new(self.header.alg);
-        validation.required_spec_claims.clear();
-        validation.validate_exp = false;
-        validation.validate_aud = false;
-        let mut fitting = keys.iter().filter(|key| self.fits(key));
-        let token = fitting.find_map(|key| jsonwebtoken::decode(self.text, &key.material, &validation).ok())?;
-        Some(token.claims)
+        let dot = self.text.iter().rposition(|byte| *byte == b'.')?;
+        let message = &self.text[..dot];
+        let signature = BASE64_URL_SAFE_NO_PAD.decode(&self.text[dot + 1..]).ok()?;
+        let has_signed = |key: &Key| signature::is_valid(self.header.alg, &key.material, message, &signature);
+        if !keys.iter().filter(|key| self.fits(key)).any(has_signed) {
+            return None;
+        }
+        // The signature was verified above, and the caller validates the claims.
+        jsonwebtoken::dangerous::insecure_decode_claims(self.text).ok()
     }
 }
