@@ -18,7 +18,7 @@ use primer_core::{
 };
 
 use super::{
-    shared_queue::{QueueKey, SharedQueue},
+    shared_queue::{QUEUE_BYTES, QueueKey, SharedQueue},
     state::QueueState,
 };
 use crate::{
@@ -107,6 +107,9 @@ const WAIT_MS: u64 = 600_000;
 
 /// Number of handles of an unused queue: one in each of the two maps, and the caller's.
 const IDLE_HANDLES: usize = 3;
+
+/// Idle queues are evicted while the fixed overhead of all queues exceeds the memory limit divided by this.
+const OVERHEAD_DIVISOR: usize = 8;
 
 impl Registry {
     pub(crate) fn define(&self, pattern: &str, definition: Definition) {
@@ -314,7 +317,38 @@ impl Registry {
             && self.forget(queues, shared_queue)
     }
 
-    /// Forgets such a queue at once. Used for a name that a client made up and pushed nothing to.
+    /// Evicts an empty, implicitly created queue without consumers if the node has too many queues for its memory
+    /// limit. Otherwise its idle default group would keep it allocated for the whole `group_expiry`. No message is
+    /// lost, because a queue without groups keeps new messages for its next consumer. `shared_queue` must be the
+    /// caller's only handle. Returns true if the queue was evicted.
+    pub(crate) fn evict_idle(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>) -> bool {
+        let queues_max = queues.services.budget.limit() / OVERHEAD_DIVISOR / QUEUE_BYTES;
+        if self.len() <= queues_max || Arc::strong_count(shared_queue) > IDLE_HANDLES {
+            return false;
+        }
+        let is_defined = self.patterns.read().names().any(|name| *name == *shared_queue.name);
+        if is_defined || name::is_internal(&shared_queue.name) {
+            return false;
+        }
+        let may_forget = shared_queue.with(queues, |state, _| {
+            let is_replicated = state.replicated.is_some();
+            // An absent node may have consumers or messages.
+            let is_uncertain = is_replicated && queues.services.lacks_members();
+            // A named group must keep its claim on future messages.
+            let has_named_group = state.machine.groups().any(|(_, group, _)| group != name::DEFAULT_GROUP);
+            if state.is_own || state.messages() > 0 || state.machine.is_paused() || has_named_group || is_uncertain {
+                return false;
+            }
+            let idle = state.machine.idle_groups(queues.services.clock.steady_time()).next();
+            let Some(idle) = idle else { return true };
+            state.remove_group(idle.group, &mut Vec::new());
+            // A replicated queue stays until the next sweep, so that the other nodes learn of the removal.
+            !is_replicated
+        });
+        may_forget && self.forget(queues, shared_queue)
+    }
+
+    /// Forgets an unused queue at once. Used for a name that a client made up and pushed nothing to.
     pub(crate) fn forget(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>) -> bool {
         {
             // No new handle can appear while both maps are locked. `try_lock`, because the thread that holds the

@@ -79,7 +79,7 @@ const HOT_MEMORY_PART: usize = 2;
 const HOT_BYTES_MIN: usize = 256 << 10;
 
 /// Approximate memory of a queue without its messages, in bytes.
-const QUEUE_BYTES: usize = 2_048;
+pub(super) const QUEUE_BYTES: usize = 2_048;
 
 /// Maximum capacity of the list of events that a queue keeps for reuse.
 const EVENTS_KEPT_MAX: usize = 4_096;

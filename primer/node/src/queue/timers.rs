@@ -145,7 +145,9 @@ async fn sweep(queues: &Arc<Queues>) {
         if index % SLICE == SLICE - 1 {
             tokio::task::yield_now().await;
         }
-        if queues.registry.forget_unused(queues, &shared_queue, queues.services.clock.now_ms()) {
+        if queues.registry.forget_unused(queues, &shared_queue, queues.services.clock.now_ms())
+            || queues.registry.evict_idle(queues, &shared_queue)
+        {
             continue;
         }
         shared_queue.with(queues, |state, now_ms| {
