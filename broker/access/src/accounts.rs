@@ -5,6 +5,7 @@
 //! ```text
 //! user/NAME        hash of the password, as in a password file
 //! rule/JSON        1; the key has the rule
+//! discard/ID/NAME  1, until node ID has discarded the sessions of a deleted user
 //! require/login    1, while clients need a user name and a password
 //! require/rule     1, while clients may do only what a rule allows
 //! ```

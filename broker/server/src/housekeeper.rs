@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::{
     accounts::{self, ban_enforcement},
     failed_commits,
-    lifecycle::{end, events},
+    lifecycle::{end, events, user_removal},
     limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, retained_in_cluster},
     replication::{replicas, rows::Rows},
@@ -93,7 +93,7 @@ async fn run(hub: Arc<Hub>) {
             sweep(&hub, batch.now_ms).await;
             retained_in_cluster::tidy(&hub);
             hub.loops.save(&hub.plane.node, false);
-            accounts::files::announce(&hub.plane, &hub.access);
+            maintain_accounts(&hub);
             if hub.diagnostics.audit.tidy(&hub.plane.node) {
                 let hub = Arc::clone(&hub);
                 primer::internal::system::spawn(async move { hub.diagnostics.audit.save(&hub.plane.node).await });
@@ -113,6 +113,12 @@ async fn run(hub: Arc<Hub>) {
         batch.finish(&hub);
         tokio::task::yield_now().await;
     }
+}
+
+/// Discards the remaining sessions of deleted users, and announces changed access files.
+fn maintain_accounts(hub: &Hub) {
+    user_removal::discard_sessions(hub);
+    accounts::files::announce(&hub.plane, &hub.access);
 }
 
 /// Returns the time of the next turn, which is `latest` unless something is due earlier.

@@ -60,7 +60,7 @@ pub(crate) enum User {
     },
     /// Change a user's password and disconnect the user's clients.
     Passwd(Login),
-    /// Delete a user and their ACL rules, and disconnect the user's clients.
+    /// Delete a user with their ACL rules and sessions, discarding queued messages (--file keeps sessions).
     Rm {
         /// Username.
         name: String,
@@ -218,7 +218,8 @@ pub(crate) fn user(what: &User) -> anyhow::Result<()> {
         User::Passwd(login) => change(&login.users.target, &SetPassword(login.request()?), "changed password"),
         User::Rm { name, users: Users { file: Some(file), .. } } => passwd::remove(file, name),
         User::Rm { name, users } => {
-            change(&users.target, &DeleteUser { name: name.clone() }, &format!("deleted user {name:?}"))
+            let done = format!("deleted user {name:?} and discarded their sessions, subscriptions and queued messages");
+            change(&users.target, &DeleteUser { name: name.clone() }, &done)
         }
         User::Hash { file, hashing } => passwd::hash_plain(file, hashing),
         User::Require(switch) => switch.set(Requirement::Login, "mandatory authentication"),

@@ -202,3 +202,25 @@ fn the_file_in_the_working_directory_is_read_and_named() {
     write(&place, "primer.toml", "");
     assert_eq!(check().stdout, b"checked ./primer.toml\nok\n");
 }
+
+#[test]
+fn user_rm_discards_offline_session() {
+    let place = Place::new();
+    let mut broker = site(&place);
+    let resumes = |broker: &Broker, name: &str| {
+        let client = Client::open(broker.addr(), &login(name, name, "secret").clean(false).session_expiry(600));
+        let is_present = client.session_present();
+        client.disconnect();
+        is_present
+    };
+    for name in ["ann", "bob"] {
+        add_user(&broker, &[name]).said(0, &[]);
+        assert!(!resumes(&broker, name));
+    }
+    ran::run(&["user", "passwd", "ann", "-p", &broker.port().to_string()], b"secret").said(0, &[]);
+    let removed = against(&broker, "user rm bob");
+    add_user(&broker, &["bob"]).said(0, &[]);
+    broker.restart();
+    assert_eq!(["ann", "bob"].map(|name| resumes(&broker, name)), [true, false]);
+    removed.printed(0, &["discarded", "queued messages"]);
+}

@@ -1,6 +1,6 @@
 //! Users and ACL rules at run time: made at one node, and in force at all nodes.
 
-use std::{fs::Permissions, os::unix::fs::PermissionsExt};
+use std::{fs::Permissions, os::unix::fs::PermissionsExt, time::Duration};
 
 use primer_harness::{
     Broker, Client, ScratchDir,
@@ -11,7 +11,10 @@ use primer_harness::{
 };
 use serde_json::json;
 
-use crate::cluster::fixture::{Cluster, DATA, eventually, json, status_of};
+use crate::{
+    cluster::fixture::{Cluster, DATA, eventually, json, status_of},
+    durable::fixture::await_that,
+};
 
 const WITH_ACL_FILE: &str = "[access]\nacl_file = 'acl'\n";
 
@@ -333,4 +336,29 @@ fn a_request_ends_at_the_command_that_removes_its_login() {
     log_in(&broker, "eve", "secret").expect("a user").publish("$CONTROL/access/v1", request, 0);
     eventually("the request has ended", || against(&broker, "audit").stdout.contains("deleteUser"));
     assert_eq!(json(&broker, &["user", "ls"])["users"], json!([]));
+}
+
+#[test]
+#[ignore = "slow"]
+fn user_rm_discards_sessions_on_all_nodes() {
+    let mut cluster = Cluster::start_with(2, DATA);
+    for name in ["ann", "bob", "eve"] {
+        with_password(&cluster.nodes[0], "create", name, "secret").said(0, &[]);
+        let mut client = log_in(&cluster.nodes[1], name, "secret").expect("a user");
+        assert_eq!(client.subscribe("news", 1), 1);
+        client.disconnect();
+    }
+    let has_session =
+        |node: &Broker, name: &str| against(node, "client ls --json").stdout.contains(&format!("{name:?}"));
+    assert!(has_session(&cluster.nodes[1], "bob") && has_session(&cluster.nodes[1], "eve"));
+    against(&cluster.nodes[0], "user rm bob").said(0, &[]);
+    eventually("bob's session is discarded", || cluster.nodes.iter().all(|node| !has_session(node, "bob")));
+
+    cluster.nodes[1].kill9();
+    against(&cluster.nodes[0], "user rm eve").said(0, &[]);
+    cluster.nodes[1].start_again();
+    await_that("eve's session is discarded", Duration::from_secs(30), || {
+        cluster.nodes.iter().all(|node| has_session(node, "ann") && !has_session(node, "eve"))
+    });
+    assert!(log_in(&cluster.nodes[1], "ann", "secret").expect("a user").session_present());
 }

@@ -28,6 +28,7 @@ use crate::{
         GetAccess, GetRights, HANDLER, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement,
         SetRights,
     },
+    lifecycle::user_removal,
     limits::{MANAGED_RULES_MAX, MANAGED_USERS_MAX, USER_NAME_BYTES_MAX},
     session::hub::Hub,
 };
@@ -89,6 +90,7 @@ async fn await_entry(hub: &Arc<Hub>, AwaitEntry { key, value }: &AwaitEntry) -> 
         changes.next().await;
     }
     follow_cluster(hub);
+    user_removal::finish(hub).await;
     frontend::stored(&hub.plane.node).await?;
     markers::saved(hub).await;
     Ok(())
@@ -111,8 +113,11 @@ impl Context {
             table.set(key, value.as_deref().map(str::as_bytes)).context("failed to store access settings")?;
         }
         apply(&self.hub, &self.guard);
+        user_removal::finish(&self.hub).await;
         frontend::stored(node).await?;
         markers::saved(&self.hub).await;
+        // Nodes remove their discard requests, so they cannot wait for one.
+        entries.retain(|(key, _)| !key.starts_with(user_removal::PREFIX));
         let missing = match entries.pop() {
             Some((key, value)) => node.backend().call_after_changes(&AwaitEntry { key, value }).await.missing,
             None => Vec::new(),
@@ -349,7 +354,9 @@ async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Resul
     // A device or a certificate may have the same name, and must not gain what a rule denies it.
     let grants = context.grants_of(&name);
     let keys = std::iter::once(user_key(&name)).chain(grants.iter().map(AclRule::key));
-    let entries = keys.map(|key| (key, None)).collect();
+    // The requests come last, because a node ignores them while the user exists.
+    let discards = user_removal::keys(&context.hub, &name).into_iter().map(present);
+    let entries = keys.map(|key| (key, None)).chain(discards).collect();
     context.change(entries, None).await
 }
 

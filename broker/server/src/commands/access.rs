@@ -141,7 +141,7 @@ pub struct SetRights {
 #[serde(transparent)]
 pub struct SetPassword(pub CreateUser);
 
-/// Deletes a user and the user's allow rules, and closes the user's connections.
+/// Deletes a user and the user's allow rules, and discards the user's sessions, including queued messages.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteUser {

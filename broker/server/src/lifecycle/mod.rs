@@ -4,3 +4,4 @@ pub(crate) mod arrival_order;
 pub(crate) mod end;
 pub(crate) mod events;
 pub(crate) mod opening;
+pub(crate) mod user_removal;

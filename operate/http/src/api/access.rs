@@ -119,7 +119,7 @@ async fn set_rights(app: AppState, Path(name): Path<String>, Json(new): Json<New
     (Extension(detail), app.call(SetRights { name, permissions, topic }).await)
 }
 
-/// Deletes a user and their ACL rules, and disconnects their clients from all nodes.
+/// Deletes a user and their ACL rules, and discards their sessions and queued messages on all nodes.
 #[utoipa::path(
     delete, path = "/api/v5/access/users/{name}", responses((status = 200, body = AccessChanged))
 )]

@@ -88,7 +88,7 @@ function Users({ accounts }) {
   const matching = users.filter((name) => matchesFilter(`${name} ${sets.get(name)?.name ?? ''}`));
   const buttons = (name) => {
     const remove = () => request('delete', '/access/users/{name}', { name }).then(remarks);
-    const question = `Delete user ${name} and their ACL rules? Their clients will be disconnected.`;
+    const question = `Delete user ${name} and their ACL rules? Their sessions and queued messages will be discarded.`;
     return html`<button onClick=${() => select(name)}>Rules</button> ${action(ADMIN, 'Delete', remove, question)}`;
   };
   const save = ({ name, password, rights }) => {
