@@ -41,8 +41,11 @@ class Broker {
     let log = '';
     this.process = spawn(PROGRAM, args, { cwd: this.dir, env: {} });
     this.process.stderr.on('data', (text) => (log += text));
-    [this.link, this.address] = await until(() => log, () => log.match(/http:\/\/(\S+)\/login\S+/));
+    [, this.address] = await until(() => log, () => log.match(/dashboard started.*?http:\/\/([\d.]+:\d+).*\n/));
     this.port = log.match(/listening for MQTT connections \S+ address=127.0.0.1:(\d+)/)[1];
+    // A closed site does not log a sign-in link.
+    const link = /http:\/\/\S+\/login\S+/;
+    this.link = (log.match(link) ?? (await this.run('dashboard')).match(link))?.[0];
     return this;
   }
 

@@ -111,13 +111,13 @@ impl App {
     pub(crate) fn sign_in_link(&self, role: Role, maker: Option<Arc<dyn frontend::Caller>>) -> String {
         let name = maker.as_ref().and_then(|maker| maker.user()).unwrap_or("sign-in link").into();
         let credential = Credential::new(move || maker.as_ref().is_none_or(|maker| maker.is_authorized()));
+        format!("{}/login?token={}", self.url(), self.links.issue(Holder { name, role, credential }))
+    }
+
+    pub(crate) fn url(&self) -> String {
         let ip = Some(self.address.ip()).filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
         let scheme = if self.entrance.tls().is_some() { "https" } else { "http" };
-        format!(
-            "{scheme}://{}/login?token={}",
-            SocketAddr::new(ip, self.address.port()),
-            self.links.issue(Holder { name, role, credential })
-        )
+        format!("{scheme}://{}", SocketAddr::new(ip, self.address.port()))
     }
 
     /// Carries out a command.

@@ -15,7 +15,8 @@ use axum::{
 };
 use futures_util::StreamExt;
 use percent_encoding::percent_decode_str;
-use primer_broker::access::Credential;
+use primer_broker::{access::Credential, diagnostics::format_arguments};
+use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::{
@@ -163,7 +164,8 @@ pub(crate) async fn route(
     let bytes = timeout(HEAD_TIME, body::to_bytes(unread, BODY_BYTES_MAX))
         .await
         .map_err(|_| ApiError::bad("timed out after 10s waiting for the request body"))?;
-    let request = Request::from_parts(head, bytes.map_err(|_| ApiError::too_large())?.into());
+    let bytes = bytes.map_err(|_| ApiError::too_large())?;
+    let request = Request::from_parts(head, bytes.clone().into());
     // In a task, so that a change is completed and logged even if the caller hangs up.
     let permit = Arc::clone(&app.changes).acquire_owned().await;
     // The caller may have held the body back until the login has ended.
@@ -181,14 +183,25 @@ pub(crate) async fn route(
             _ if response.status().is_client_error() => {
                 app.console.note_refusal(&caller.actor, &format!("{what} failed"));
             }
-            Some(Audit::Detail(detail)) => app.console.note_change(&caller.actor, &format!("{what} {detail}")),
-            None => app.console.note_change(&caller.actor, &what),
+            Some(Audit::Detail(detail)) => {
+                app.console.note_change(&caller.actor, &with_arguments(&format!("{what} {detail}"), &bytes));
+            }
+            None => app.console.note_change(&caller.actor, &with_arguments(&what, &bytes)),
         }
         app.console.save_audit().await;
         drop(permit);
         response
     });
     Ok(change.await?)
+}
+
+/// Appends the fields of a JSON body to the summary of a change, except for the object that the summary already names.
+fn with_arguments(summary: &str, body: &[u8]) -> String {
+    let request: Value = serde_json::from_slice(body).unwrap_or_default();
+    let is_named = |name: &str, value: &Value| {
+        ["id", "name", "who"].contains(&name) && summary.split(' ').any(|word| value.as_str() == Some(word))
+    };
+    format!("{summary}{}", format_arguments(&request, is_named))
 }
 
 /// Cuts a download when the credential of its caller ends.

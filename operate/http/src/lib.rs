@@ -109,6 +109,12 @@ impl Admin {
         }
     }
 
+    /// Returns the URL of the dashboard, which grants no access by itself.
+    #[must_use]
+    pub fn url(&self) -> String {
+        self.app.url()
+    }
+
     /// Returns a link that signs in as an administrator, once and within 15 minutes.
     #[must_use]
     pub fn sign_in_link(&self) -> String {

@@ -13,6 +13,7 @@ mod owners;
 mod passwd;
 mod place;
 mod reload;
+mod secrets;
 mod service;
 mod signer;
 mod tokens;

@@ -33,7 +33,7 @@ image)
 esac
 serve() {
     on "$1" "exec ${operator:-$as_broker} ${service:-$(printed 'primer serve' "said.$1")}" 2>"log.$1" &
-    eventually grep -q /login "log.$1"
+    eventually grep -q "dashboard started" "log.$1"
 }
 
 ip link add switch up type bridge

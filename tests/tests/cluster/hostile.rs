@@ -408,8 +408,12 @@ fn the_audit_trail_has_the_changes_of_all_nodes_and_outlives_them() {
     assert!(refusals[0].starts_with("node0 x 127.0.0.1 ") && refusals[0].ends_with("dev/y/valve 3"), "{refusals:?}");
     assert!(refusals[1].starts_with("node0 y 127.0.0.1 ") && refusals.len() == 2, "{refusals:?}");
 
-    let changes =
-        ["setLevel error", "forget 0000000000000007 force=false", "readmit 0000000000000007", "addDevices pump valve"];
+    let changes = [
+        "setLevel error seconds=600",
+        "forget 0000000000000007 force=false",
+        "readmit 0000000000000007",
+        "addDevices pump valve",
+    ];
     let changes = changes.map(|what| format!("node0 (operator) 127.0.0.1 {what} 1"));
     eventually("the other node has the changes", || trail(second, "change") == changes);
     second.kill9();

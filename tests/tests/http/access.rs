@@ -200,7 +200,8 @@ fn a_ban_ends_the_sign_ins_of_a_user_and_the_audit_trail_has_all_of_it() {
     let entries = administrator.expect("GET audit?user=alice", 200, &[]).json()["data"].take();
     let whats: Vec<_> = entries.as_array().expect("a list").iter().map(|entry| &entry["what"]).collect();
     let refused = "GET /audit requires the administrator role";
-    assert_eq!(whats, ["HTTP sign-in failed", "POST /banned http_api", refused, "signed in with a password"]);
+    let ban = "POST /banned http_api as=clientid";
+    assert_eq!(whats, ["HTTP sign-in failed", ban, refused, "signed in with a password"]);
     administrator.expect("GET audit?kind=change", 200, &["POST /banned alice"]);
     stranger.with("Authorization: Basic b2xkOnNlY3JldA==").expect("GET me", 401, &[]); // old:secret
     administrator.expect("GET audit?user=old", 200, &["unknown or deleted API key"]);

@@ -311,6 +311,12 @@ impl Guard {
         self.now().options.exempts_bridges
     }
 
+    /// Returns true if any program on this machine can administer the broker without logging in.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.now().trusts_loopback()
+    }
+
     pub(crate) fn admits_anonymous(&self) -> bool {
         self.now().allows_anonymous(None, None)
     }

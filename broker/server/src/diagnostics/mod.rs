@@ -2,6 +2,7 @@
 //!
 //! [`model`] has the answers of `$CONTROL/broker/v1` (docs/design/operation.md#inspection).
 
+mod arguments;
 pub(crate) mod audit;
 pub mod expiry;
 pub(crate) mod incidents;
@@ -22,6 +23,7 @@ use primer::{
     internal::{cluster::NodeId, frontend::Clock, storage::Report},
 };
 
+pub use self::arguments::format_arguments;
 use self::{
     audit::Audit,
     expiry::{ClientExpiries, Expiry},
@@ -93,7 +95,10 @@ impl Diagnostics {
 
     /// Records a change in the log, in the audit trail, and as an incident.
     pub(crate) fn note_change(&self, by: &Identity, reason: &str, what: &str) {
-        by.span().in_scope(|| tracing::info!(change = cut(what), "applied administrative change"));
+        // No connection span: its client ID and username are whatever the client claimed.
+        let author = by.proven().map_or(if by.is_operator { "(operator)" } else { "(anonymous)" }, cut);
+        let change = cut_change(what);
+        tracing::info!(parent: None, author, peer = %by.peer, change, "applied administrative change");
         self.note(&Event::of(Kind::Change, by, reason, &what));
         self.audit(AuditKind::Change, by, what);
     }
@@ -143,7 +148,8 @@ impl Diagnostics {
         // Only a refusal shows a name that is not proven, which may be a secret in the wrong field.
         let user = if kind == AuditKind::Refusal { by.username.as_deref().map(without_secret) } else { by.proven() };
         let user = user.or(by.is_operator.then_some("(operator)"));
-        let rest = if cut(what).len() < what.len() { "…" } else { "" };
+        let kept = if kind == AuditKind::Change { cut_change(what) } else { cut(what) };
+        let rest = if kept.len() < what.len() { "…" } else { "" };
         let entry = AuditEntry {
             unix_ms: self.clock.unix_ms(),
             kind,
@@ -151,9 +157,15 @@ impl Diagnostics {
             user: user.map(|name| cut(name).to_owned()),
             client: cut(&by.client_id).to_owned(),
             from: by.peer.ip().to_canonical(),
-            what: format!("{}{rest}", cut(what)),
+            what: format!("{kept}{rest}"),
             count: 1,
         };
         self.audit.note(&self.node, reason, entry);
     }
+}
+
+/// Truncates the description of a change, which needs more space than other text because it lists the arguments.
+fn cut_change(what: &str) -> &str {
+    const CHARS_MAX: usize = 1_024;
+    what.char_indices().nth(CHARS_MAX).map_or(what, |(end, _)| what.split_at(end).0)
 }

@@ -28,7 +28,7 @@ use serde_json::{Value, json};
 use super::direct_messages::Direct;
 use crate::{
     access::{Identity, QoS},
-    diagnostics::{Diagnostics, model::AuditKind},
+    diagnostics::{Diagnostics, format_arguments, model::AuditKind},
     limits::{CONTROL_RESPONSE_BYTES_MAX, CONTROL_TASKS_MAX},
     publication::Publication,
     session::{
@@ -46,6 +46,9 @@ const OBJECTS: [&str; 14] = [
     "id", "name", "key", "names", "as", "who", "client", "node", "group", "level", "role", "permissions", "access",
     "topic",
 ];
+
+/// Maximum number of IDs listed in one audit entry, which leaves space for the other arguments.
+const AUDITED_IDS_MAX: usize = 20;
 
 /// Returns the handler that a topic names.
 fn handler(plane: &Plane, topic: &str) -> Option<Arc<dyn Commands>> {
@@ -153,37 +156,24 @@ fn audit(
     for (index, answer) in answers.iter().enumerate().filter(|(_, answer)| is_audited(answer)) {
         let asked = &request["commands"][index];
         let command = answer["command"].as_str().unwrap_or_default();
-        let devices = asked["devices"].as_array().into_iter().flatten();
-        let objects = std::iter::once(asked).chain(devices).flat_map(|object| OBJECTS.map(|field| &object[field]));
-        let objects = objects.chain(asked["ids"].as_array().into_iter().flatten());
+        let ids = asked["ids"].as_array().map_or(&[][..], Vec::as_slice);
+        let objects = OBJECTS.iter().map(|field| &asked[*field]).chain(ids.iter().take(AUDITED_IDS_MAX));
         let mut what = std::iter::once(command).chain(objects.filter_map(Value::as_str)).collect::<Vec<_>>().join(" ");
-        if command.starts_with("update") {
-            what = format!("{what} ({})", settings(asked).join(", "));
-        } else {
-            what.extend(switches(asked));
+        if ids.len() > AUDITED_IDS_MAX {
+            what = format!("{what} and {} more", ids.len() - AUDITED_IDS_MAX);
         }
         if answer.get("error").is_some() {
+            // The other arguments are omitted, because a misspelled field could hold a secret.
             diagnostics.audit(AuditKind::Refusal, identity, &format!("failed: {what}"));
         } else {
+            what += &format_arguments(asked, |name, value| {
+                ["command", "correlationData", "ids"].contains(&name) || OBJECTS.contains(&name) && value.is_string()
+            });
             diagnostics.note_change(identity, command, &what);
             has_change = true;
         }
     }
     has_change
-}
-
-/// Returns the names of the fields that a command sets. Their values may be secrets.
-fn settings(command: &Value) -> Vec<&str> {
-    let fields =
-        command.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null() && **value != json!({}));
-    let is_setting = |name: &&str| !OBJECTS.contains(name) && !["command", "correlationData"].contains(name);
-    fields.map(|(name, _)| name.as_str()).filter(is_setting).collect()
-}
-
-/// Returns the fields of a command that are true or false, as in ` is_on=true`. No secret has such a value.
-fn switches(command: &Value) -> impl Iterator<Item = String> {
-    let fields = command.as_object().into_iter().flatten();
-    fields.filter_map(|(name, value)| Some(format!(" {name}={}", value.as_bool()?)))
 }
 
 /// Destination of the answer.

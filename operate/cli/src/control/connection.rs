@@ -87,6 +87,15 @@ impl Connection {
             || self.host.is_none() && self.username.is_none() && self.unix.is_none() && !self.server().is_tls()
     }
 
+    /// Like [`or`](Self::or), but uses the saved credentials only if the address is still that of the saved broker.
+    pub(crate) fn completed_from(self, saved: &Self) -> Self {
+        let merged = self.clone().or(saved);
+        if !self.has_address() || merged.server().place() == saved.server().place() {
+            return merged;
+        }
+        self.or(&Self { username: None, password: None, cert: None, cert_key: None, ..saved.clone() })
+    }
+
     /// Returns these options, and those of `saved` where they are not given.
     pub(crate) fn or(self, saved: &Self) -> Self {
         let saved = saved.clone();

@@ -59,7 +59,7 @@ impl Target {
         }
         let contexts = Contexts::load()?;
         let Some(name) = self.context.as_deref().or(contexts.current()) else { return Ok((given, None)) };
-        Ok((given.or(contexts.get(name)?), Some(name.to_owned())))
+        Ok((given.completed_from(contexts.get(name)?), Some(name.to_owned())))
     }
 
     /// Refuses a password without a user, in a command that has a password of its own subject. `remedy` says how to

@@ -4,22 +4,27 @@ use std::path::Path;
 
 use anyhow::Context;
 use primer_admin::{Admin, KeyFile, Options, Policy, Role, Setting, StartError};
-use primer_broker::Broker;
+use primer_broker::{Broker, access::Guard};
 use primer_config::{Entry, Machine, Origin, Settings};
 
 use crate::{machine::ThisMachine, report};
 
 /// Starts the server, unless the server is turned off, or the default port is taken.
-pub(super) fn start(broker: &Broker, settings: &Settings) -> anyhow::Result<Option<Admin>> {
+pub(super) fn start(broker: &Broker, guard: &Guard, settings: &Settings) -> anyhow::Result<Option<Admin>> {
     let Some(bind) = settings.http.bind else { return Ok(None) };
     match Admin::start(broker.console(), Options { bind, tls: settings.http.tls.clone() }, policy(settings, settings)?)
     {
         Ok(admin) => {
-            tracing::info!(
-                url = %admin.sign_in_link(),
-                hint = "this link works once and expires in 15 minutes; run `primer dashboard` for a new one",
-                "dashboard started"
-            );
+            // More people can read the log than may administer a closed site.
+            let (url, hint) = if guard.is_open() && broker.console().has_accounts() {
+                (
+                    admin.sign_in_link(),
+                    "this link works once and expires in 15 minutes; run `primer dashboard` for a new one",
+                )
+            } else {
+                (admin.url(), "run `primer dashboard` to get a sign-in link")
+            };
+            tracing::info!(%url, hint, "dashboard started");
             Ok(Some(admin))
         }
         Err(StartError::Bind(_, error)) if settings.http.has_default_address => {

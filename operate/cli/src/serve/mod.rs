@@ -125,7 +125,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
     let _backups = Backups::start(broker.console(), primer_bridge::entry_without_secrets);
     startup_log::tell(settings, &guard, &broker, begun);
     #[cfg(feature = "http")]
-    let services = match http::start(&broker, settings) {
+    let services = match http::start(&broker, &guard, settings) {
         Ok(admin) => Services { admin, ..services },
         Err(error) => {
             broker.shutdown(Duration::ZERO).await;

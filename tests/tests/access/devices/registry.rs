@@ -90,7 +90,7 @@ fn delayed_messages_of_a_device_are_judged_by_its_present_groups() {
     add(&broker, "p3 --group pumps");
     let _lines = ["p2", "p3"].map(|id| broker.wait_for_line(&format!("dropping delayed message client={id:?}")));
     assert!(!broker.stderr().contains(r#"dropping delayed message client="p1""#));
-    assert!(ran::against(&broker, "audit").stdout.contains("updateDevice p1 (groups, secret)"));
+    assert!(ran::against(&broker, "audit").stdout.contains("updateDevice p1 groups=[pumps,others] secret=true"));
 }
 
 #[test]
