@@ -5,8 +5,8 @@
 //! remote   the byte 0x00, which begins no packet of MQTT; then CONNACK and all further packets as usual
 //! bridge   all further packets as one DEFLATE stream (RFC 1951), with a sync flush wherever it stops writing
 //! ```
-//! A remote that does not know the property sends CONNACK at once, and nothing is compressed. The other direction is
-//! never compressed: a compressor takes 300 KB, and a remote may have thousands of bridges.
+//! A remote that does not know the property, or lacks the memory, sends CONNACK at once, and nothing is compressed. The
+//! other direction is never compressed: a compressor takes 300 KB, and a remote may have thousands of bridges.
 
 use std::{
     io,
@@ -22,6 +22,9 @@ pub const OFFER: (&str, &str) = ("primer-compress", "deflate");
 
 /// Byte with which a remote accepts the offer.
 pub const ACCEPTANCE: u8 = 0;
+
+/// Approximate memory use of an [`Inflating`] stream in bytes: the 32 KiB window, Huffman tables and input buffer.
+pub const INFLATING_BYTES: usize = 48 << 10;
 
 /// Bytes that are compressed at a time, so that a writer sees progress on a slow link.
 const PIECE_BYTES: usize = 16 << 10;

@@ -4,7 +4,8 @@
 //!
 //! # Layers
 //!
-//! Each module imports only those before it. The only global state is a few buffers per worker thread.
+//! Each module imports only those before it. The only global state is a few buffers per worker thread, and the count
+//! of threads in `blocking`.
 //!
 //! 1. `limits`, `blocking`, `token_bucket`, `stats`: constants, small tools, and counters.
 //! 2. `restore_hold`, `options`: what the operator has set.

@@ -43,6 +43,10 @@ pub(crate) const BURST_MAX: usize = 256;
 pub(crate) const DELIVERIES_PER_TURN_MAX: usize = 4096;
 pub(crate) const FILTERS_PER_TURN_MAX: usize = 1024;
 
+/// Maximum number of threads in the process that have handed over their place as a worker. Each has its own stack,
+/// read buffer and allocator caches.
+pub(crate) const HEAVY_THREADS_MAX: usize = 16;
+
 /// Maximum number of subscriptions to queues per session. Each turn of the connection checks all of these queues.
 pub(crate) const QUEUES_CONSUMED_MAX: usize = 4_096;
 
@@ -158,6 +162,9 @@ pub(crate) const AUTHENTICATION_STEPS_MAX: usize = 8;
 /// `STRANGER_BYTES_FREE` are not charged, which is enough for a CONNECT without a large will.
 pub(crate) const STRANGERS_SHARE: usize = 16;
 pub(crate) const STRANGER_BYTES_FREE: usize = 4096;
+
+/// Divisor of the memory limit: this part is for decompressors. Further bridges connect without compression.
+pub(crate) const DECOMPRESSORS_SHARE: usize = 8;
 
 /// Maximum size in bytes of a CONNECT, and of an AUTH before CONNACK: the client is not authenticated yet. All fields
 /// except user properties fit: five of 64 KiB.

@@ -2,7 +2,7 @@
 
 use std::{
     io::{Read, Write},
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
 };
 
 use primer_harness::{
@@ -29,6 +29,28 @@ fn peak_mb(broker: &Broker) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).expect("the broker runs");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a line");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") / 1_000
+}
+
+/// Regression: each idle connection that offered compression held a decompressor, outside of the memory limit.
+#[test]
+fn compression_is_declined_beyond_memory_share() {
+    let place = Place::new();
+    let broker = start(&place, "[node]\nmemory_limit = '16M'\n");
+    // The broker accepts the offer by sending a zero byte before the CONNACK.
+    let offer = || {
+        let connect = wire::connect(Version::V5, "").props(&[prop::user_property("primer-compress", "deflate")]);
+        let mut stream = TcpStream::connect(broker.addr()).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(&connect.build()).unwrap();
+        let mut first = [0];
+        stream.read_exact(&mut first).unwrap();
+        (stream, first == [0])
+    };
+    let connections = Vec::from_iter((0..60).map(|_| offer()));
+    let compressed = connections.iter().filter(|(_, is_compressed)| *is_compressed).count();
+    assert_eq!(compressed, (2 << 20) / (48 << 10));
+    drop(connections);
+    eventually("compression is accepted again", || offer().1);
 }
 
 #[test]

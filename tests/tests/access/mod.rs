@@ -9,6 +9,7 @@ mod hook;
 mod init;
 mod isolation;
 mod login;
+mod overload;
 mod owners;
 mod passwd;
 mod place;

@@ -82,7 +82,7 @@ where
         return;
     }
     let deadline = Instant::now() + acceptor.hub.settings.options().connect_timeout; // for everything before the session
-    let Some(counted) = count(&acceptor.hub, &origin.listener) else { return };
+    let Some(counted) = count(&acceptor.hub, &origin) else { return };
     let acceptor = Arc::clone(acceptor);
     let heard = ActivityFlag::default();
     let stream = ActivityStream::new(stream, heard.clone());
@@ -108,16 +108,16 @@ pub(crate) fn admit<S>(acceptor: &Arc<Acceptor>, stream: S, origin: Origin)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    if let Some(counted) = count(&acceptor.hub, &origin.listener) {
+    if let Some(counted) = count(&acceptor.hub, &origin) {
         let deadline = Instant::now() + acceptor.hub.settings.options().connect_timeout;
         serve(Arc::clone(acceptor), stream, origin, counted, deadline);
     }
 }
 
 /// Counts a connection. Returns `None` at the connection limit.
-pub(crate) fn count(hub: &Arc<Hub>, listener: &Arc<Listener>) -> Option<Counted> {
+pub(crate) fn count(hub: &Arc<Hub>, origin: &Origin) -> Option<Counted> {
     hub.stats.counters.totals.accepted.add(1);
-    let counted = Counted::new(hub, listener);
+    let counted = Counted::new(hub, origin);
     if counted.is_none() {
         hub.stats.counters.totals.shed.add(1); // the caller drops the stream, which closes it
     }
@@ -174,13 +174,17 @@ async fn open<S: Stream + 'static>(
             return None;
         }
     };
-    if !admitted.offers_deflate {
+    let Some(deposit) = admitted.offers_deflate.then(|| acceptor.reserve_decompressor()).flatten() else {
         return Some(begin(hub, stream, admitted, counted).await);
-    }
+    };
     // The connection notices by itself if the stream has failed.
     let _ = timeout_at(deadline, async { stream.write_all(&[ACCEPTANCE]).await.and(stream.flush().await) }).await;
     let stream: Box<dyn Stream> = Box::new(Inflating::new(stream));
-    tokio::spawn(ConnectionTask::Open(begin(hub, stream, admitted, counted).await));
+    let task = ConnectionTask::Open(begin(hub, stream, admitted, counted).await);
+    tokio::spawn(async move {
+        task.await;
+        drop(deposit);
+    });
     None
 }
 

@@ -47,7 +47,7 @@ pub(super) fn judge(
     origin: &Origin,
     verification: Verification,
     mut grant: Option<Grant>,
-) -> Result<(Identity, Option<Permit>), Rejection> {
+) -> Result<(Arc<Identity>, Option<Permit>), Rejection> {
     if origin.listener.names_clients_by_user() && grant.as_ref().is_none_or(|grant| grant.issuer != Issuer::Registry) {
         let why = "username required because this listener uses it as the client ID";
         request.client_id = request.username.clone().ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
@@ -71,12 +71,25 @@ pub(super) fn judge(
     if !Will::admit(hub, &identity, &mut request.will) {
         return Err(Rejection::of_will(request.will.as_ref().map_or("", |will| will.topic())));
     }
-    if hub.registry.get(&identity.client_id).is_none() && hub.tenants.is_greedy(&hub.plane.budget, &identity) {
-        let why = "memory quota exceeded for this user or IP address";
-        return Err(Rejection::new(ReasonCode::QUOTA_EXCEEDED, why));
-    }
+    let identity = Arc::new(identity);
+    check_memory(hub, &identity)?;
     let permit = hub.access.quotas.admit(&hub.settings.options(), &identity);
     Ok((identity, permit.map_err(|why| (ReasonCode::QUOTA_EXCEEDED, why))?))
+}
+
+/// Rejects a new session if memory is exhausted, unless the client qualifies for the reserve.
+fn check_memory(hub: &Hub, identity: &Arc<Identity>) -> Result<(), Denial> {
+    let denial = if hub.plane.budget.is_spent() {
+        (ReasonCode::SERVER_BUSY, "broker memory limit reached")
+    } else if hub.tenants.is_greedy(&hub.plane.budget, identity) {
+        (ReasonCode::QUOTA_EXCEEDED, "memory quota exceeded for this user or IP address")
+    } else {
+        hub.reserve.release(hub, identity);
+        return Ok(());
+    };
+    // Existing sessions are admitted, because their backlogs may be what uses the memory.
+    let has_session = hub.registry.get(&identity.client_id).is_some();
+    if has_session || hub.reserve.admit(hub, identity) { Ok(()) } else { Err(denial) }
 }
 
 pub(crate) fn identity(request: &Request, origin: &Origin, verification: Verification) -> Identity {

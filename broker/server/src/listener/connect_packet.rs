@@ -120,10 +120,6 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
     if hub.shutdown.is_stopping() {
         return Err(refused(ReasonCode::SERVER_SHUTTING_DOWN, "broker is shutting down"));
     }
-    // Existing sessions are admitted, because their queues may be what uses up the budget.
-    if hub.plane.budget.is_spent() && hub.registry.get(connect.client_id).is_none() {
-        return Err(refused(ReasonCode::SERVER_BUSY, "broker memory limit reached"));
-    }
     let reloads = hub.settings.reloads();
     let limits = hub.settings.options().protocol.clone();
     let terms = Terms::negotiate(&connect, &limits).map_err(|(reason, why)| refused(reason, why))?;

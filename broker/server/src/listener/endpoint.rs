@@ -138,8 +138,17 @@ impl Endpoint {
     }
 
     async fn accept_all(&self, acceptor: &Arc<Acceptor>) {
+        let reserve = &acceptor.hub.reserve;
+        let is_for_operators = || self.listener().options().trusts_operators;
         loop {
-            match poll_fn(|cx| self.poll_accept(cx)).await {
+            let accepting = poll_fn(|cx| {
+                // The spares come first, or a waiting device would take the descriptor that an operator has just freed.
+                if !is_for_operators() {
+                    reserve.refill_spare_files();
+                }
+                self.poll_accept(cx)
+            });
+            match accepting.await {
                 Ok(accepted) => {
                     let wait_ms = acceptor.accept_rate.lock().spend(1, acceptor.hub.plane.clock.now_ms());
                     accepted.enter(acceptor, self.listener());
@@ -148,6 +157,7 @@ impl Endpoint {
                     }
                 }
                 Err(error) if is_of_the_peer(&error) => {}
+                Err(_) if is_for_operators() && reserve.close_spare_file() => {}
                 Err(error) => {
                     // No file descriptors or memory left. Existing connections continue, and new ones wait.
                     tracing::warn!(listener = self.listener().name(), %error, "failed to accept connection");

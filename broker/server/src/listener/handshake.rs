@@ -107,7 +107,7 @@ pub(crate) async fn shake(
     }
     let (verification, grant) = admission;
     let (identity, permit) = match judge(hub, &mut request, origin, verification, grant) {
-        Ok((identity, permit)) => (Arc::new(identity), permit),
+        Ok(admitted) => admitted,
         Err(rejection) => return refuse(hub, stream, &request, origin, rejection).await,
     };
     let opened = open(&acceptor.hub, &identity, &request, origin, last_data.as_deref(), !buffer.is_empty()).await;

@@ -14,11 +14,15 @@ pub(crate) mod set;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use primer::internal::frontend::Budget;
+use primer::internal::frontend::{Budget, Deposit};
+use primer_dial::deflate::INFLATING_BYTES;
 
 use self::set::Listeners;
 use crate::{
-    auth::login_throttle::LoginThrottle, lifecycle::arrival_order::Order, limits::STRANGERS_SHARE, session::hub::Hub,
+    auth::login_throttle::LoginThrottle,
+    lifecycle::arrival_order::Order,
+    limits::{DECOMPRESSORS_SHARE, STRANGERS_SHARE},
+    session::hub::Hub,
     token_bucket::Bucket,
 };
 
@@ -31,6 +35,8 @@ pub(crate) struct Acceptor {
     pub(crate) accept_rate: Mutex<Bucket>,
     /// Memory for large packets of clients that are not authenticated yet.
     pub(crate) strangers: Budget,
+    /// Memory used by the decompressors of all connections.
+    decompressors: Arc<Budget>,
     pub(crate) login_throttle: LoginThrottle,
 }
 
@@ -44,8 +50,16 @@ impl Acceptor {
             order: Arc::default(),
             accept_rate,
             strangers,
+            decompressors: Arc::new(Budget::new(usize::MAX)),
             login_throttle: LoginThrottle::default(),
         }
+    }
+
+    /// Reserves memory for one connection's decompressor. Returns `None` if the connection must stay uncompressed.
+    fn reserve_decompressor(&self) -> Option<Deposit> {
+        let budget = &self.hub.plane.budget;
+        let deposit = Deposit::new(&self.decompressors, INFLATING_BYTES).and(budget, INFLATING_BYTES);
+        (self.decompressors.used() <= budget.limit() / DECOMPRESSORS_SHARE && !budget.is_short()).then_some(deposit)
     }
 
     /// Applies new limits of the hub.

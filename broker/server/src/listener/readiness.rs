@@ -31,6 +31,7 @@ use crate::{
     },
     settings::Settings,
     shutdown::Shutdown,
+    transport::origin::connections_max,
 };
 
 /// Time without a turn of the timers after which the broker is stuck, in milliseconds.
@@ -62,7 +63,7 @@ pub struct Health {
 }
 
 /// Checks by name, each with the reason of its failure.
-pub type Checks = [(&'static str, Option<String>); 6];
+pub type Checks = [(&'static str, Option<String>); 8];
 
 pub(crate) fn router(acceptor: Weak<Acceptor>) -> Router<Arc<Acceptor>> {
     Router::new(move || acceptor.upgrade()).on(check_health)
@@ -75,11 +76,14 @@ async fn check_health(acceptor: Arc<Acceptor>, _: CheckHealth) -> Result<Health,
 pub(crate) fn check(acceptor: &Acceptor) -> Checks {
     let hub = &*acceptor.hub;
     let lacks_address = acceptor.listeners.rows().iter().any(|listener| !listener.is_open);
+    let is_full = hub.stats.connections.get() >= connections_max(hub);
     [
         ("listeners", lacks_address.then(|| "a listener is waiting for its address to become available".to_owned())),
         ("logins", admits_nobody(&hub.settings, &hub.access).then(|| NO_LOGINS.to_owned())),
         ("timers", (!is_live(hub)).then(|| "timer task has been stalled for 30 seconds".to_owned())),
         ("store", fault_of_store(&hub.plane)),
+        ("memory", hub.plane.budget.is_spent().then(|| "memory limit reached; rejecting new sessions".to_owned())),
+        ("connections", is_full.then(|| "connection limit reached; rejecting new connections".to_owned())),
         ("cluster", out_of_service(hub).or_else(|| not_yet_in_service(hub)).map(str::to_owned)),
         ("shutdown", hub.shutdown.is_stopping().then(|| "broker is shutting down".to_owned())),
     ]

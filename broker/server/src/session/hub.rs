@@ -12,8 +12,8 @@ use std::{
 use primer::internal::frontend::{DataPlane, name};
 
 use super::{
-    Subscription, registry::Registry, replication_state::Replication, uncommitted::Uncommitted, user_budget::Tenants,
-    will::WaitingWills,
+    Subscription, registry::Registry, replication_state::Replication, reserve::Reserve, uncommitted::Uncommitted,
+    user_budget::Tenants, will::WaitingWills,
 };
 use crate::{
     access::{Authenticator, Decider},
@@ -44,6 +44,7 @@ pub(crate) struct Hub {
     pub(crate) registry: Registry,
     /// Users and addresses that share the budgets.
     pub(crate) tenants: Tenants,
+    pub(crate) reserve: Reserve,
     /// State of the replicated sessions.
     pub(crate) replication: Replication,
     /// Moves of data that depend on pending commits.
@@ -78,6 +79,7 @@ impl Hub {
             shutdown: Shutdown::default(),
             registry: Registry::default(),
             tenants: Tenants::default(),
+            reserve: Reserve::default(),
             uncommitted: Uncommitted::default(),
             waiting_wills: WaitingWills::default(),
             outlets: Outlets::default(),

@@ -12,6 +12,7 @@ pub(crate) mod eviction;
 pub(crate) mod hub;
 pub(crate) mod registry;
 pub(crate) mod replication_state;
+pub(crate) mod reserve;
 pub(crate) mod retained_notes;
 pub(crate) mod shared;
 pub(crate) mod state;

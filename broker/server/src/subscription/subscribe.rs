@@ -34,6 +34,7 @@ use crate::{
         consume::{self, feed::Unserved},
         hub::{Hub, Plane},
         replication_state::Replication,
+        reserve,
         state::{
             active::Active, cluster_routes::route_cost, consuming::NewFeed, retained_lookups::Replay,
             subscriptions::cost,
@@ -146,6 +147,11 @@ impl Wanted<'_> {
         of_log.flatten().unwrap_or_else(|| SubscriptionRecord::new(self.options, id, None).to_bytes())
     }
 
+    fn is_existing_queue(&self, plane: &Plane) -> bool {
+        let Some(FilterAddress::Queue { name, .. }) = self.address else { return false };
+        plane.node.find_queue(name.strip_prefix(DEAD).unwrap_or(name)).is_some()
+    }
+
     const fn is_log(&self) -> bool {
         matches!(self.address, Some(FilterAddress::Log { .. }))
     }
@@ -175,7 +181,7 @@ pub(crate) fn subscribe(
     wanted.iter_mut().for_each(|one| one.prepare_log(packet));
     refuse_new(&hub.plane, &hub.replication, session, &mut wanted);
     for some in wanted.chunks_mut(FILTERS_PER_LOCK_MAX) {
-        insert(hub, session, packet.subscription_id, some);
+        insert(hub, session, identity, packet.subscription_id, some);
     }
     let stored = wanted
         .iter()
@@ -423,7 +429,7 @@ fn filtered_queue(plane: &Plane, address: FilterAddress<'_>) -> Option<Diagnosti
 }
 
 /// Adds filters to the routing table, under one lock, and to the session.
-fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut [Wanted<'_>]) {
+fn insert(hub: &Hub, session: &Arc<SharedSession>, identity: &Identity, id: Option<u32>, wanted: &mut [Wanted<'_>]) {
     let (mut left, mut bytes_left) = {
         let state = session.lock();
         (
@@ -433,11 +439,16 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, id: Option<u32>, wanted: &mut
     };
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
         let bytes = cost(one.whole) + hub.plane.node.cluster().map_or(0, |_| route_cost(one.whole));
-        if left == 0 || bytes > bytes_left {
+        let fits_reserve = || {
+            SUBSCRIPTIONS_MAX - left < reserve::SUBSCRIPTIONS_MAX
+                && bytes <= reserve::SUBSCRIPTION_BYTES_MAX
+                && hub.reserve.admit_subscription(hub, identity, one.is_existing_queue(&hub.plane))
+        };
+        if left == 0 || bytes > bytes_left && !fits_reserve() {
             one.refused = Some(ReasonCode::QUOTA_EXCEEDED);
         } else {
             left -= 1;
-            bytes_left -= bytes;
+            bytes_left = bytes_left.saturating_sub(bytes);
         }
     }
     let entries: Vec<(&str, Option<&str>, Subscription)> = wanted

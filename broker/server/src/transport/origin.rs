@@ -25,7 +25,7 @@ use crate::{
     diagnostics::{expiry::Expiry, model::ListenerRow},
     lifecycle::arrival_order::{Arrival, Order},
     options::{Bind, CertificateName, ListenerOptions},
-    session::hub::Hub,
+    session::{hub::Hub, reserve::OPERATOR_CONNECTIONS},
 };
 
 /// Address of clients on a Unix socket: this machine.
@@ -292,27 +292,44 @@ fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>
 
 /// Counts a connection until dropped.
 #[derive(Debug)]
-pub(crate) struct Counted(Arc<Hub>, Arc<Listener>);
+pub(crate) struct Counted {
+    hub: Arc<Hub>,
+    listener: Arc<Listener>,
+    /// True if the connection is one of the [`OPERATOR_CONNECTIONS`].
+    is_reserved: bool,
+}
 
 impl Counted {
-    /// Returns `None` at the connection limit of the broker or of the listener.
-    pub(crate) fn new(hub: &Arc<Hub>, listener: &Arc<Listener>) -> Option<Self> {
+    /// Returns `None` at the connection limit of the broker or of the listener, unless an operator can use the reserve.
+    pub(crate) fn new(hub: &Arc<Hub>, origin: &Origin) -> Option<Self> {
+        let listener = &origin.listener;
         let of_listener = listener.lineage.connections.fetch_add(1, Ordering::Relaxed) + 1;
         let of_all = hub.stats.connections.up();
-        let counted = Self(Arc::clone(hub), Arc::clone(listener)); // dropping it reverts the count
-        let fits =
-            of_all <= hub.settings.options().connections_max as u64 && of_listener <= listener.options.connections_max;
-        fits.then_some(counted)
+        let take = |taken| (taken < OPERATOR_CONNECTIONS).then_some(taken + 1);
+        let is_reserved = origin.is_operator
+            && hub.reserve.operators.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+        // Dropping it reverts the counts.
+        let counted = Self { hub: Arc::clone(hub), listener: Arc::clone(listener), is_reserved };
+        let fits = of_all <= connections_max(hub) && of_listener <= listener.options.connections_max;
+        (fits || is_reserved).then_some(counted)
     }
 
     pub(crate) fn listener(&self) -> &Listener {
-        &self.1
+        &self.listener
     }
 }
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.stats.connections.down();
-        self.1.lineage.connections.fetch_sub(1, Ordering::Relaxed);
+        self.hub.stats.connections.down();
+        self.listener.lineage.connections.fetch_sub(1, Ordering::Relaxed);
+        if self.is_reserved {
+            self.hub.reserve.operators.fetch_sub(1, Ordering::Relaxed);
+        }
     }
+}
+
+/// Returns the broker's connection limit, plus the operator connections that currently use the reserve.
+pub(crate) fn connections_max(hub: &Hub) -> u64 {
+    hub.settings.options().connections_max.saturating_add(hub.reserve.operators.load(Ordering::Relaxed)) as u64
 }
