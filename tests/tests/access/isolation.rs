@@ -39,11 +39,11 @@ fn compression_is_declined_beyond_memory_share() {
     // The broker accepts the offer by sending a zero byte before the CONNACK.
     let offer = || {
         let connect = wire::connect(Version::V5, "").props(&[prop::user_property("primer-compress", "deflate")]);
-        let mut stream = TcpStream::connect(broker.addr()).unwrap();
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.write_all(&connect.build()).unwrap();
+        let mut stream = TcpStream::connect(broker.addr()).expect("failed to connect");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("failed to set timeout");
+        stream.write_all(&connect.build()).expect("failed to send CONNECT");
         let mut first = [0];
-        stream.read_exact(&mut first).unwrap();
+        stream.read_exact(&mut first).expect("failed to read response");
         (stream, first == [0])
     };
     let connections = Vec::from_iter((0..60).map(|_| offer()));
