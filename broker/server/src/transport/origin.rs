@@ -292,12 +292,22 @@ fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>
 
 /// Counts a connection until dropped.
 #[derive(Debug)]
-pub(crate) struct Counted {
+pub(crate) enum Counted {
+    Regular(ConnectionCount),
+    /// Boxed, so that the enum needs no tag and the task of every connection stays within its allocation size.
+    Reserved(Box<OperatorCount>),
+}
+
+/// One connection in the counts of the broker and of its listener.
+#[derive(Debug)]
+pub(crate) struct ConnectionCount {
     hub: Arc<Hub>,
     listener: Arc<Listener>,
-    /// True if the connection is one of the [`OPERATOR_CONNECTIONS`].
-    is_reserved: bool,
 }
+
+/// One of the [`OPERATOR_CONNECTIONS`].
+#[derive(Debug)]
+pub(crate) struct OperatorCount(ConnectionCount);
 
 impl Counted {
     /// Returns `None` at the connection limit of the broker or of the listener, unless an operator can use the reserve.
@@ -305,27 +315,35 @@ impl Counted {
         let listener = &origin.listener;
         let of_listener = listener.lineage.connections.fetch_add(1, Ordering::Relaxed) + 1;
         let of_all = hub.stats.connections.up();
-        let take = |taken| (taken < OPERATOR_CONNECTIONS).then_some(taken + 1);
-        let is_reserved = origin.is_operator
-            && hub.reserve.operators.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         // Dropping it reverts the counts.
-        let counted = Self { hub: Arc::clone(hub), listener: Arc::clone(listener), is_reserved };
+        let count = ConnectionCount { hub: Arc::clone(hub), listener: Arc::clone(listener) };
+        let take = |taken| (taken < OPERATOR_CONNECTIONS).then_some(taken + 1);
+        if origin.is_operator && hub.reserve.operators.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        {
+            return Some(Self::Reserved(Box::new(OperatorCount(count))));
+        }
         let fits = of_all <= connections_max(hub) && of_listener <= listener.options.connections_max;
-        (fits || is_reserved).then_some(counted)
+        fits.then_some(Self::Regular(count))
     }
 
     pub(crate) fn listener(&self) -> &Listener {
-        &self.listener
+        match self {
+            Self::Regular(count) => &count.listener,
+            Self::Reserved(operator) => &operator.0.listener,
+        }
     }
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionCount {
     fn drop(&mut self) {
         self.hub.stats.connections.down();
         self.listener.lineage.connections.fetch_sub(1, Ordering::Relaxed);
-        if self.is_reserved {
-            self.hub.reserve.operators.fetch_sub(1, Ordering::Relaxed);
-        }
+    }
+}
+
+impl Drop for OperatorCount {
+    fn drop(&mut self) {
+        self.0.hub.reserve.operators.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
