@@ -1,7 +1,5 @@
 //! Access for operators and consumers at the memory and connection limits, on a site made by `primer init`.
 
-use std::{net::TcpStream, process::Command};
-
 use primer_harness::{Broker, Client, eventually, ran::against};
 
 use super::{
@@ -80,6 +78,8 @@ fn operator_bans_login_at_connection_limit() {
 #[cfg(target_os = "linux")]
 #[ignore = "slow"]
 fn operator_bans_login_without_free_file_descriptors() {
+    use std::{net::TcpStream, process::Command};
+
     let place = Place::new();
     let broker = site_with(&place, "[mqtt]\nconnect_timeout = '60s'\n");
     let lowered = Command::new("prlimit").args(["--nofile=100", "--pid", &broker.pid().to_string()]).status();
