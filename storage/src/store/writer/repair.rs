@@ -1,7 +1,7 @@
-//! Damage under a running store: finds it, and goes on with the sound rows (docs/design/storage.md#corruption).
+//! Repairs corruption while the store is running, and keeps the intact rows (docs/design/storage.md#corruption).
 //!
-//! 1. A read, a write or the scrub meets a bad page, and reports the segment.
-//! 2. The writer leaves the segment if it is the active one, and searches the file for sound rows, in steps.
+//! 1. A read, a write or the scrub encounters a bad page, and reports the segment.
+//! 2. If the segment is active, the writer starts a new one. It then scans the file for intact rows, in steps.
 //! 3. Reads use the index of these rows from then on.
 //! 4. Cleaning moves the live records. What the ledger then still has in the segment is lost, and the owner learns it.
 //! 5. The file goes once the owner has removed the lost messages. A start before then finds the damage again, which
