@@ -4,6 +4,8 @@ use primer_core::quantity::{size_text, time_text};
 use primer_diagnostic::Diagnostic;
 use std::fmt::Write;
 
+use primer_broker::options::MEMORY_PER_BUDGET_BYTE;
+
 use crate::{
     Settings, bridges, definitions,
     effective::Entry,
@@ -191,8 +193,11 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
 /// Describes the value in force on this machine for a key that is not set.
 fn in_force(settings: &Settings, name: &str) -> String {
     let broker = &settings.broker;
+    let size = |bytes: usize| format!(" (effective value: {})", size_text(bytes as u64));
     match name {
-        "node.memory_limit" => format!(" (effective value: {})", size_text(broker.node.memory_bytes_max as u64)),
+        "node.memory_limit" => size(broker.node.memory_bytes_max * MEMORY_PER_BUDGET_BYTE),
+        "mqtt.max_packet_size" => size(broker.protocol.packet_bytes_max as usize),
+        "rules.memory_limit" => size(settings.rule_limits.memory_bytes),
         "storage.disk_limit" => broker
             .data
             .as_ref()

@@ -45,7 +45,7 @@ fn nothing_said_is_the_broker_s_own_defaults() {
     let defaults = Options::default();
     // Names and memory depend on the machine; all other options are the defaults of the crates.
     broker.listeners = defaults.listeners.clone();
-    assert_eq!(broker.node.memory_bytes_max >> 30, if cfg!(target_pointer_width = "32") { 1 } else { 4 });
+    assert_eq!(broker.node.memory_bytes_max >> 29, if cfg!(target_pointer_width = "32") { 1 } else { 4 });
     broker.node.memory_bytes_max = defaults.node.memory_bytes_max;
     assert_eq!(format!("{broker:?}"), format!("{defaults:?}"));
     assert!(settings.access.allow_anonymous && settings.access.users.is_empty() && settings.warnings.is_empty());
@@ -149,7 +149,7 @@ disconnect_slow_consumers = true\nshare_strategy = 'sticky'
 ";
     let settings = load_text(text);
     let broker = &settings.broker;
-    assert_eq!((broker.node_name.as_str(), broker.node.memory_bytes_max), ("n", 2 << 20));
+    assert_eq!((broker.node_name.as_str(), broker.node.memory_bytes_max), ("n", 1 << 20));
     assert_eq!(settings.drain_timeout, Duration::from_secs(7));
     assert_eq!(settings.log, Log { level: "warn".to_owned(), is_json: true });
     assert_eq!(settings.access.users, [("ann".to_owned(), "swordfish".to_owned())]);

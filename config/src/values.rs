@@ -530,7 +530,7 @@ impl Syntax for JoinSyntax {
     fn allowed() -> String {
         format!(
             "SECRET@HOST[,HOST...] with a secret of at least {} characters, such as the one printed by \
-             `primer cluster create`",
+             `primer cluster invite`",
             cluster::SECRET_CHARS_MIN
         )
     }

@@ -18,6 +18,8 @@
 //! assert_eq!(error.hint.as_deref(), Some("use a number up to 65535"));
 //! ```
 
+pub mod escape;
+
 use std::{any::Any, error::Error, fmt};
 
 /// An error message with an optional hint. `Display` prints the message only.

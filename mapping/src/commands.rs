@@ -237,6 +237,21 @@ pub struct RuleProblems {
     pub failing: Vec<FailingRule>,
     /// Description of each field name that is probably misspelled.
     pub misspelled_fields: Vec<String>,
+    /// Queued rules in which one sender delayed another within the past minute.
+    pub delayed: Vec<DelayedRule>,
+}
+
+/// Queued rule that spent so long on one sender's messages that another sender's message waited a second or more.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DelayedRule {
+    /// Rule ID.
+    pub rule: String,
+    /// User whose messages caused the delay, unless they were anonymous.
+    pub user: Option<String>,
+    /// Client whose messages caused the delay, unless they came from many clients.
+    pub client: Option<String>,
+    /// How long the most recently delayed message waited, in milliseconds.
+    pub delay_ms: u64,
 }
 
 /// Rule whose last three or more calls failed, the latest within the past minute.

@@ -26,9 +26,13 @@ pub const fn segment_bytes(doublings: u32) -> u64 {
     PAGE_BYTES * ((17 << doublings) + 1)
 }
 
-/// Divisor of the segment length: a snapshot of the state may take a quarter. A segment with a larger snapshot is made
-/// longer, because otherwise no room would be left to write after the snapshot.
+/// Divisor of the segment length: a snapshot of the state may take a quarter. A larger snapshot does not count toward
+/// its segment's capacity or the disk limit, and the file is extended to hold it.
 pub const PICTURE_SHARE: u64 = 4;
+
+/// Rows that must follow a large snapshot before the next one is taken, as a multiple of its size. A higher value would
+/// write less, but would keep more obsolete segments on disk and replay more at startup.
+pub(crate) const ROWS_PER_LARGE_SNAPSHOT: u64 = 2;
 
 /// Rows of a segment, as a multiple of its snapshot, below which it is not left early. A large state would otherwise
 /// be written more often than the messages.
@@ -123,7 +127,7 @@ const _: () = assert!(
 pub const GROUP_MESSAGES_MAX: usize = 2_000;
 
 /// Bytes of pending drafts above which publishers are read more slowly.
-pub const PENDING_BYTES_SOFT: usize = 4 << 20;
+pub const PENDING_BYTES_SOFT: usize = 2 * GROUP_BYTES_MAX;
 
 /// Bytes of pending drafts above which messages are refused.
 pub const PENDING_BYTES_HARD: usize = 64 << 20;
@@ -174,11 +178,12 @@ pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// is set aside counts as a loss, and a node of a cluster is then filled again like a new one.
 pub(crate) const OPEN_RETRIES: usize = 3;
 
-/// Size of redb's cache for the active segment. A larger cache costs memory, a smaller one slows down appends.
-pub const ACTIVE_CACHE_BYTES: usize = 8 << 20;
+/// Size of redb's cache for the active segment. Half of it buffers writes, and must hold a full group, whose rows may
+/// take twice their length. Otherwise pages are written more than once.
+pub const ACTIVE_CACHE_BYTES: usize = 4 * GROUP_BYTES_MAX;
 
 /// Size of redb's cache for a read-only segment.
-pub const READ_CACHE_BYTES: usize = 512 << 10;
+pub const READ_CACHE_BYTES: usize = 256 << 10;
 
 /// Sealed segments that stay open after a read.
 pub(crate) const OPEN_SEGMENTS_MAX: usize = 8;

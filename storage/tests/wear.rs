@@ -1,8 +1,8 @@
 //! What the store writes and syncs, and when. The store runs without threads and in simulated time.
 
 use crate::sim::{
-    Op, SimDisk,
-    drive::{Driver, open, small},
+    Crashes, Op, SimDisk,
+    drive::{Driver, check_crash, open, open_by_summaries, small},
 };
 use primer_storage::{Change, LatencyProbe, Options, Patience, QueueId, Store, Ticket, Wear};
 
@@ -187,4 +187,98 @@ fn an_impatient_publisher_ends_the_gathering_for_all() {
     let waiting = quiet.driver.hand_over(Store::submit_messages);
     quiet.driver.pass_ms(300);
     assert_eq!((quiet.publish(Patience::Impatient), quiet.driver.store.outcome(waiting)), (0, Some(true)));
+}
+
+/// Returns a store with a backlog of 400 KB and `megabytes` of entries, and an empty queue.
+fn with_large_state(disk: &SimDisk, options: &Options, megabytes: u8) -> (Driver, u32) {
+    let mut driver = Driver::without_threads(disk, options);
+    let [backlog, queue] = [driver.define(), driver.define()];
+    (0..100).for_each(|_| drop(driver.message(&[backlog], 4_000)));
+    for commit in 0..megabytes {
+        (0..100).for_each(|index| driver.put(backlog, &[commit, index], &[index; 10_000]));
+        assert!(driver.submit(), "{:?}", driver.store.stats());
+    }
+    (driver, queue)
+}
+
+/// Passes `megabytes` of messages through a queue. Each commit also adds an entry, and leaves one message behind.
+fn pass_traffic(driver: &mut Driver, queue: u32, megabytes: u64) {
+    for _ in 0..megabytes * 2 {
+        let first = driver.next_position.get(&queue).copied().unwrap_or(0);
+        (0..25).for_each(|_| drop(driver.message(&[queue], 20_000)));
+        driver.put(queue, &first.to_be_bytes(), b"value");
+        assert!(driver.submit(), "{:?}", driver.store.stats());
+        (first + 1..first + 25).for_each(|position| driver.gone(queue, position));
+        assert!(driver.submit(), "{:?}", driver.store.stats());
+        assert!(driver.store.take_eviction_request().is_none(), "{:?}", driver.store.stats());
+    }
+}
+
+/// Regression: a large snapshot counted as the content of its segment. Every commit then started another segment with
+/// another snapshot, and the snapshots pushed backlogs out of the disk limit.
+#[test]
+#[ignore = "slow"]
+fn writes_stay_proportional_with_large_state() {
+    for (limit_megabytes, state_megabytes) in [(36, 1), (36, 16), (80, 6)] {
+        let options = Options { budget_bytes: limit_megabytes << 20, ..small() };
+        let (mut driver, queue) = with_large_state(&SimDisk::new(), &options, state_megabytes);
+        let state_bytes = u64::from(state_megabytes) << 20;
+        let before = driver.store.stats().written_bytes;
+        assert!(before < 8 * state_bytes, "{before} bytes for a state of {state_bytes}");
+
+        for _ in 0..20 {
+            driver.message(&[queue], 16);
+            assert!(driver.submit(), "{:?}", driver.store.stats());
+        }
+        let written = driver.store.stats().written_bytes - before;
+        assert!(written < 1 << 20, "{written} bytes for 20 tiny messages with a state of {state_bytes}");
+
+        for _ in 0..40 {
+            pass_traffic(&mut driver, queue, 1);
+            let stats = driver.store.stats();
+            assert!(stats.file_bytes < options.budget_bytes + 4 * state_bytes, "{stats:?}");
+        }
+        let written = driver.store.stats().written_bytes - before;
+        assert!(written < 3 * (40 << 20), "{written} bytes for 40 MB with a state of {state_bytes}");
+        let (_store, found) = open_by_summaries(&SimDisk::of(driver.disk.snapshot()), &options).expect("it opens");
+        assert_eq!(found.differs(driver.model()), None);
+    }
+}
+
+/// A large state is spread over several segments: a snapshot in one, and deltas in those that follow.
+#[test]
+#[ignore = "slow"]
+fn large_state_survives_power_cut_at_any_rotation() {
+    let (mut driver, queue) = with_large_state(&SimDisk::new().record(), &small(), 3);
+    pass_traffic(&mut driver, queue, 16);
+    let mut crashes = Crashes::default();
+    for (at, op) in driver.disk.log().iter().enumerate() {
+        crashes.pass(op);
+        if matches!(op, Op::Rename { to: name, .. } | Op::Remove { name } if name.ends_with(".redb")) {
+            let says = format!("after operation {at}");
+            check_crash(crashes.cut(at as u64), &driver.models, crashes.durable, crashes.submitted, &says);
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn large_state_survives_corruption_of_any_segment() {
+    let (mut driver, queue) = with_large_state(&SimDisk::new(), &small(), 4);
+    // These messages stay, so their segments get summaries, which must not hide the corruption at startup.
+    for commit in 0..16 {
+        (0..25).for_each(|_| drop(driver.message(&[queue], 20_000)));
+        driver.put(queue, &[commit], b"value");
+        assert!(driver.submit());
+    }
+    driver.pass_ms(600_000);
+    let folder = driver.disk.snapshot();
+    for name in folder.segments() {
+        let mut corrupt = folder.clone();
+        let file = corrupt.file(&name);
+        file.write(0, &vec![0; file.len() as usize / 2]);
+        let (_store, found) = open_by_summaries(&SimDisk::of(corrupt), &small()).expect("it opens");
+        let entries: Vec<_> = found.state.queues().map(|(_, queue)| queue.entries.iter().count()).collect();
+        assert_eq!(entries, [400, 16], "{name}: {:?}", found.report);
+    }
 }

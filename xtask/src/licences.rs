@@ -62,7 +62,9 @@ fn is_in_tree(tree: &str, one: &Crate) -> bool {
 fn notices_of(one: &Crate) -> Result<Vec<String>> {
     let folder = one.manifest_path.parent().context("a manifest is in a folder")?;
     let mut texts = Vec::new();
-    for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())? {
+    // The C library that `tikv-jemalloc-sys` bundles has a license of its own.
+    let bundled = fs::read_dir(folder.join("jemalloc")).into_iter().flatten();
+    for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())?.chain(bundled) {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_uppercase();
         if path.is_file() && NOTICE_FILES.iter().any(|beginning| name.starts_with(beginning)) {

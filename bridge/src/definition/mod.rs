@@ -110,7 +110,7 @@ pub struct BridgeDefinition {
     /// 0s.
     pub wait_for_remote: Time,
     /// Maximum size of each lane. Default: unlimited with a data directory, and otherwise a quarter of the memory
-    /// limit.
+    /// budget.
     pub max_bytes: Option<Size>,
     /// Maximum number of messages in each lane.
     pub max_messages: Option<usize>,

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::{
     acl::{Client, Reading, WIDE, filter, substitute},
     limits::FILE_BYTES_MAX,
-    passwords::{Hash, HashError, Passwords, Scratch},
+    passwords::{Hash, HashError, Passwords},
 };
 
 /// Beginnings of the topics to which Primer gives a meaning that they do not have in mosquitto.
@@ -217,10 +217,10 @@ impl DynamicSecurity {
         self.users.get(user).is_some_and(|user| !user.is_disabled && fits(user))
     }
 
-    /// Returns true if the password is correct, like [`Passwords::verify_in`].
+    /// Returns true if the password is correct, like [`Passwords::verify`].
     #[must_use]
-    pub fn verify_in(&self, user: &str, password: &[u8], scratch: &mut Scratch) -> bool {
-        self.passwords.verify_in(user, password, scratch)
+    pub fn verify(&self, user: &str, password: &[u8]) -> bool {
+        self.passwords.verify(user, password)
     }
 
     /// Decides whether the client may publish to a topic.

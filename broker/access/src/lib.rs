@@ -35,7 +35,7 @@ pub use self::{
     fingerprint::fingerprint,
     grant::{Grant, GrantError, Issuer},
     login_backoff::{Guess, Guesses, Lane, Source},
-    passwords::{Hash, Kind, PasswordFileError, Passwords, Scratch},
+    passwords::{Hash, Kind, PasswordFileError, Passwords},
     preset::{Preset, PresetError},
     rights::Rights,
 };

@@ -20,7 +20,7 @@ use sha2::{Digest, Sha512};
 
 pub use self::{
     edit::{hash_plain, remove, set},
-    hash::{Hash, HashError, Kind, Scratch},
+    hash::{Hash, HashError, Kind},
 };
 use crate::limits::FILE_BYTES_MAX;
 
@@ -144,15 +144,9 @@ impl Passwords {
     /// existing one, and always of the same one, so that the time does not reveal which users exist.
     #[must_use]
     pub fn verify(&self, user: &str, password: &[u8]) -> bool {
-        self.verify_in(user, password, &mut Scratch::default())
-    }
-
-    /// Like [`verify`](Self::verify), but reuses the memory of earlier checks: Argon2 needs many megabytes per check.
-    #[must_use]
-    pub fn verify_in(&self, user: &str, password: &[u8], scratch: &mut Scratch) -> bool {
         let known = self.users.get(user);
         let hash = known.or_else(|| self.decoy(user));
-        hash.is_some_and(|hash| hash.verify_in(password, scratch)) && known.is_some()
+        hash.is_some_and(|hash| hash.verify(password)) && known.is_some()
     }
 
     /// Returns the decoy for an unknown user name. A name always has the same decoy. Nobody can compute decoys without
@@ -244,7 +238,7 @@ mod tests {
     fn a_hash_of_go_auth_is_read() {
         let file = b"pump:PBKDF2$sha512$100$MDEyMzQ1Njc4OWFiY2RlZg==$NQ0HhrVmg10KxQjptbmqQ9lbVUGRj8DUn1roNc7+mx8=";
         let passwords = Passwords::parse(file).unwrap();
-        let is_right = |password| passwords.verify_in("pump", password, &mut Scratch::default());
+        let is_right = |password| passwords.verify("pump", password);
         assert!(is_right(b"secret") && !is_right(b"Secret"));
     }
 

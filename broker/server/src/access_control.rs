@@ -59,6 +59,9 @@ impl AccessControl {
 
     /// Returns true if the broker may publish what a client has left with it: a will, or a delayed message.
     pub(crate) fn may_still_publish(&self, by: &Identity, topic: &str, qos: QoS, retain: bool) -> bool {
+        if !by.credential.holds() || by.credential.secret().is_some_and(|secret| !secret.is_current(&self.node)) {
+            return false;
+        }
         let present = self.devices.service().and_then(|service| service.present_identity(by));
         let by = present.as_ref().unwrap_or(by);
         // A bridge does not log in, so no list of users has it.

@@ -90,6 +90,9 @@ pub enum StartError {
         /// Error of the system.
         source: io::Error,
     },
+    /// The invitation in the cluster options cannot be redeemed.
+    #[error("failed to join cluster: {0}")]
+    Invitation(Diagnostic),
     /// A defined queue cannot be created.
     #[error(transparent)]
     Queue(#[from] QueueError),
@@ -106,6 +109,7 @@ impl Hint for StartError {
             Self::Folder(error) => error.hint(),
             Self::Store { source, .. } => source.hint(),
             Self::Cluster { source, .. } => bind_hint(source),
+            Self::Invitation(error) => error.hint.clone(),
             Self::Queue(error) => error.hint(),
             Self::Random => None,
         }
@@ -520,6 +524,7 @@ fn publish_last_wills(hub: &Hub, wills: Vec<Due>) {
 
 /// Prepares the node for its cluster, if it has one.
 fn join(hub: &Hub) -> Result<(), StartError> {
+    cluster::redeem_configured(hub).map_err(StartError::Invitation)?;
     cluster::join(hub).map_err(|source| StartError::Cluster { address: hub.settings.options().cluster.bind, source })
 }
 

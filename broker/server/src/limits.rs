@@ -7,6 +7,14 @@ use primer_core::backoff::Backoff;
 /// Size in bytes of a worker thread's read buffer, which all its connections share.
 pub(crate) const READ_BUFFER_BYTES: usize = 64 * 1024;
 
+/// Maximum time that a packet waits for memory, and the interval at which it checks.
+pub(crate) const MEMORY_WAIT: Duration = Duration::from_secs(10);
+pub(crate) const MEMORY_RETRY: Duration = Duration::from_millis(10);
+
+/// Size in bytes of a read while the store is backed up. Every publisher still makes progress, but a thousand of them
+/// together add only 4 MiB to the unwritten messages.
+pub(crate) const BACKED_UP_READ_BYTES: usize = 4096;
+
 /// Maximum number of reads per turn of a connection, so that other connections get their turn.
 pub(crate) const READS_PER_TURN_MAX: usize = 4;
 
@@ -86,6 +94,12 @@ pub(crate) const CLIENT_CERTIFICATES_MAX: usize = 1_024;
 /// Maximum number of log lines per second about denied requests.
 pub(crate) const DENIALS_A_SECOND_MAX: u32 = 10;
 
+/// Default lifetime of a cluster invitation.
+pub(crate) const INVITATION_TTL_MS: u64 = 15 * 60 * 1000;
+
+/// Maximum lifetime of a cluster invitation.
+pub(crate) const INVITATION_TTL_MS_MAX: u64 = 24 * 60 * 60 * 1000;
+
 /// Time for which a login at a new node waits for the accounts, once another node has answered.
 pub(crate) const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -135,6 +149,23 @@ pub(crate) const DELAY_MAX_S: u32 = 4_294_967;
 /// the limit, because subscriptions are charged to it.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 1_000_000;
 
+/// Topic filters up to this many bytes are not subject to [`LONG_FILTERS_MAX`]. AWS IoT allows only 256 bytes.
+pub(crate) const ORDINARY_FILTER_BYTES_MAX: usize = 1_024;
+
+/// Maximum number of subscriptions per user with a longer filter. MQTT allows 64 KiB, so they cannot be forbidden.
+pub(crate) const LONG_FILTERS_MAX: usize = 64;
+
+/// A filter with more `+` levels than this is complex. Fewer than 200 other filters can match a topic of seven levels.
+pub(crate) const ORDINARY_FILTER_WILDCARDS_MAX: usize = 3;
+
+/// Number of subscriptions that each session can have even if its user has reached the limit of complex filters, so
+/// that any number of devices can share a login.
+pub(crate) const GUARANTEED_SUBSCRIPTIONS: usize = 10;
+
+/// Number of one user's offline, redundant or unauthorized subscriptions that a message must match to raise an alarm.
+/// They make routing about ten times as expensive.
+pub(crate) const IDLE_MATCHES_MIN: usize = 500;
+
 /// Maximum length of the name of a share group in bytes. The name crosses to another node with each message.
 pub(crate) const SHARE_NAME_BYTES_MAX: usize = 256;
 
@@ -151,6 +182,9 @@ pub(crate) const UNACCOUNTED_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of simultaneous checks of passwords that were correct before, and the same number for other
 /// passwords. Each check takes up to some ten milliseconds of CPU time.
 pub(crate) const PASSWORD_CHECKS_MAX: usize = 2;
+
+/// Memory budget in bytes that allows one more simultaneous password check. A check takes 7 MiB outside the budget.
+pub(crate) const BUDGET_BYTES_PER_PASSWORD_CHECK: usize = 32 << 20;
 
 /// Number of sessions that are swept before other tasks get their turn.
 pub(crate) const SWEEP_SLICE: usize = 256;

@@ -7,6 +7,7 @@ use primer_diagnostic::Hint;
 use crate::{
     cluster::ClusterOptions,
     listener::Acceptor,
+    options::MEMORY_PER_BUDGET_BYTE,
     options::{NodeOptions, Options},
 };
 
@@ -16,14 +17,14 @@ use crate::{
 pub enum LimitsError {
     /// The broker would have to drop acknowledged messages to get below the new limit of the memory.
     #[error(
-        "memory limit of {} KiB is too low for the current usage of {} KiB and could cause message loss",
-        limit_bytes >> 10,
+        "memory limit of {} KiB is too low for the current {} KiB of messages and sessions, and could cause message loss",
+        (limit_bytes * MEMORY_PER_BUDGET_BYTE) >> 10,
         used_bytes >> 10
     )]
     Memory {
         /// Bytes in use.
         used_bytes: usize,
-        /// The refused limit.
+        /// The rejected budget.
         limit_bytes: usize,
     },
 }
@@ -31,7 +32,7 @@ pub enum LimitsError {
 impl Hint for LimitsError {
     fn hint(&self) -> Option<String> {
         let Self::Memory { used_bytes, .. } = self;
-        let least_kib = least_limit(*used_bytes).div_ceil(1 << 10);
+        let least_kib = (least_limit(*used_bytes) * MEMORY_PER_BUDGET_BYTE).div_ceil(1 << 10);
         Some(format!("set a limit of at least {least_kib} KiB, or wait for consumers to catch up"))
     }
 }

@@ -71,7 +71,8 @@ pub(crate) struct Node {
     /// - Needs a restart.
     #[config(default = "primer", env = "PRIMER_NODE")]
     pub(crate) name: TopicLevel,
-    /// Memory limit for queues, buffers and stores. New messages and sessions are rejected above this limit.
+    /// Memory limit for the whole process. Half of it is the budget for messages, sessions and subscriptions. Use at
+    /// least 64M.
     ///
     /// - Not set: half of the machine's or container's memory, up to 1G on 32-bit systems
     /// - Example: `"2G"`
@@ -184,8 +185,10 @@ pub(crate) enum DeniedPublish {
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Mqtt {
     /// Maximum size of a packet received from a client.
-    #[config(default = "16M")]
-    pub(crate) max_packet_size: Size<16, 268_435_460>,
+    ///
+    /// - Not set: 16M, or 1/16 of `node.memory_limit` if that is less
+    /// - Example: `"1M"`
+    pub(crate) max_packet_size: Option<Size<16, 268_435_460>>,
     /// Maximum number of unacknowledged QoS 1 and 2 messages from each client (Receive Maximum).
     #[config(default = 65_535)]
     pub(crate) receive_maximum: Count<1, 65_535>,
@@ -274,6 +277,9 @@ pub(crate) struct Sessions {
     /// sticky, which sends all messages from a publisher to the same member.
     #[config(default = "round_robin")]
     pub(crate) share_strategy: Share,
+    /// Maximum number of topic filters per user that are shared or have more than three `+` wildcards.
+    #[config(default = 1000)]
+    pub(crate) max_complex_filters: Count<1>,
 }
 
 /// Policy for a message that arrives at a full session queue.
@@ -378,15 +384,16 @@ pub(crate) struct Rules {
     /// payloads and outputs.
     ///
     /// - Needs a restart.
-    #[config(default = "32M")]
-    pub(crate) memory_limit: Size<{ 1 << 20 }, { 1 << 30 }>,
+    /// - Not set: 32M, or 1/8 of `node.memory_limit` if that is less
+    /// - Example: `"8M"`
+    pub(crate) memory_limit: Option<Size<{ 1 << 20 }, { 1 << 30 }>>,
 }
 
 /// Clustering. All nodes can use the same settings. See docs/guides/clusters.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
 pub(crate) struct Cluster {
-    /// Cluster secret and node addresses in a single string, as printed by `primer cluster create`.
+    /// Invitation printed by `primer cluster invite`, or the cluster secret and node addresses in a single string.
     ///
     /// - Not set: `secret` and `seeds` are used
     /// - Example: `"a-long-random-secret@10.0.0.5"`

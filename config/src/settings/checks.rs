@@ -76,7 +76,7 @@ fn check_cluster(loaded: Loaded<'_>, problems: &mut Problems) {
         loaded.warn(problems, "cluster.join", says);
     }
     if has_seeds && cluster.secret.is_none() && cluster.join.is_none() && !problems.has("cluster") {
-        let says = hinted("requires `cluster.secret`", "run `primer cluster create` to generate a secret");
+        let says = hinted("requires `cluster.secret`", "run `primer cluster create --offline` to generate a secret");
         loaded.fault(problems, "cluster.seeds", says);
     }
 }

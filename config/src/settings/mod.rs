@@ -5,6 +5,7 @@ pub(crate) mod devices;
 pub(crate) mod http;
 mod listeners;
 mod login;
+mod memory;
 
 use std::{
     collections::BTreeMap,
@@ -26,6 +27,7 @@ use primer_diagnostic::Diagnostic;
 use primer_login::{HookOptions, JwtOptions};
 use primer_mqtt::codec::packet::QoS;
 
+use self::memory::MemoryLimits;
 use crate::{
     Machine, bridges,
     effective::{Effective, Entry, Listener, table_of},
@@ -40,9 +42,6 @@ use crate::{
 
 /// Default limit of the disk in bytes, unless half of the free space is less.
 const DISK_BYTES: u64 = 4 << 30;
-
-/// Highest default of `node.memory_limit`. A 32-bit process has 3 GiB of addresses, whatever the machine has.
-const MEMORY_BYTES_DEFAULT_MAX: u64 = if cfg!(target_pointer_width = "32") { 1 << 30 } else { 1 << 62 };
 
 /// Highest limit of bytes that are counted in a `usize`, so that the count can pass the limit without overflow.
 const COUNTED_BYTES_MAX: usize = usize::MAX / 2;
@@ -176,6 +175,8 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
     if !problems.faults.is_empty() {
         return Err(Faults(problems.faults));
     }
+    let memory = MemoryLimits::of(&tables, machine);
+    memory.check(loaded, &mut problems);
     Ok(Settings {
         broker: broker(loaded, machine),
         access: access(loaded),
@@ -185,7 +186,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
         rule_limits: RuleLimits {
             timeout: *tables.rules.timeout,
             ingress_timeout: *tables.rules.ingress_timeout,
-            memory_bytes: to_usize(*tables.rules.memory_limit),
+            memory_bytes: memory.rule_bytes(),
         },
         drain_timeout: *tables.node.drain_timeout,
         log: Log { level: tables.log.level.name().to_owned(), is_json: tables.log.format == LogFormat::Json },
@@ -362,6 +363,7 @@ fn broker(Loaded { tables, listeners, effective }: Loaded<'_>, machine: &dyn Mac
         publish_quotas: devices.publish_quotas.clone(),
         outbox_bytes_max: to_usize(*sessions.max_outbox),
         disconnect_slow_consumers: sessions.disconnect_slow_consumers,
+        complex_filters_max: to_usize(*sessions.max_complex_filters),
         queue_qos0: sessions.queue_qos0,
         dialect: if mqtt.emqx_queues { Dialect::Emqx } else { Dialect::Standard },
         overlap: if mqtt.allow_duplicate_messages { Overlap::CopyEach } else { Overlap::OneCopy },
@@ -374,9 +376,8 @@ fn broker(Loaded { tables, listeners, effective }: Loaded<'_>, machine: &dyn Mac
         cluster: cluster(tables),
         ..Options::default()
     };
-    let usual_memory = || MEMORY_BYTES_DEFAULT_MAX.min(machine.memory_bytes() / 2);
-    let memory_bytes = optional(&node.memory_limit).unwrap_or_else(usual_memory);
-    options.node.memory_bytes_max = to_usize(memory_bytes).min(COUNTED_BYTES_MAX);
+    let memory = MemoryLimits::of(tables, machine);
+    options.node.memory_bytes_max = memory.budget_bytes();
     options.queue.messages_max = optional(&sessions.max_queued_messages).map_or(usize::MAX, to_usize);
     options.queue.bytes_max = optional(&sessions.max_queued_bytes).map_or(usize::MAX, to_usize).min(COUNTED_BYTES_MAX);
     options.queue.overflow = match sessions.overflow {
@@ -384,7 +385,7 @@ fn broker(Loaded { tables, listeners, effective }: Loaded<'_>, machine: &dyn Mac
         Overflow::DeadLetter | Overflow::Reject => OverflowPolicy::Reject,
     };
     let protocol = &mut options.protocol;
-    protocol.packet_bytes_max = to_u32(*mqtt.max_packet_size);
+    protocol.packet_bytes_max = memory.packet_bytes();
     protocol.receive_maximum = to_u16(*mqtt.receive_maximum);
     protocol.inflight_max = to_u16(*mqtt.max_inflight);
     protocol.alias_maximum = to_u16(*mqtt.topic_alias_maximum);

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use primer::internal::{frontend::KeyedTable, storage::PackedMap};
 use primer_access::device_secret::{looks_like_secret, secret_of};
 use primer_broker::{
-    access::{Attempt, Denial, Grant, Identity, Issuer, ReasonCode},
+    access::{Attempt, Credential, Denial, Grant, Identity, Issuer, ReasonCode},
     devices::{DeviceHost, DeviceLogin},
 };
 use primer_devices::registration::{Registration, SecretHash, Stage};
@@ -177,8 +177,19 @@ impl Registry {
         Some(Ok(login(id, known)))
     }
 
-    /// Adds the groups of a device that has proven its user name in another way than by its secret.
+    /// Returns a credential that is valid until the device's secret is replaced or removed.
+    fn credential(&self, id: &Arc<str>) -> Credential {
+        let (table, id) = (self.table.clone(), Arc::clone(id));
+        let current = move || table.get(&id, |row| Registration::decode(row).secret);
+        let secret = current();
+        Credential::new(move || current() == secret)
+    }
+
+    /// Ties a login by secret to that secret. Adds the groups of a device that has proven its user name in another way.
     pub(crate) fn admit(&self, identity: &mut Identity) -> Result<(), Denial> {
+        if identity.grant.as_ref().is_some_and(|grant| grant.issuer == Issuer::Registry && grant.revision.is_some()) {
+            identity.credential = identity.credential.clone().and(self.credential(&identity.client_id));
+        }
         let has_revision = identity.grant.as_ref().is_some_and(|grant| grant.revision.is_some());
         let Some(known) = self.get(&identity.client_id).filter(|_| !has_revision) else { return Ok(()) };
         if is_device(&known, identity) {

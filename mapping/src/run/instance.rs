@@ -16,6 +16,7 @@ use super::{
     circuit_breaker::CircuitBreaker,
     failure_streak::FailureStreak,
     history::History,
+    sender_delay::SenderDelay,
     stats::Counted,
     trace::{Traced, Tracers},
 };
@@ -45,6 +46,7 @@ pub(crate) struct RuleInstance {
     pub(crate) history: Mutex<History>,
     pub(crate) last_failure: Mutex<Option<String>>,
     failure_streak: FailureStreak,
+    pub(crate) sender_delay: Mutex<SenderDelay>,
     /// Time of the last log entry about a failure, in milliseconds of the node's clock.
     pub(crate) told_ms: AtomicU64,
     /// Time of the last tick of the rule's timer, or of the rule's start, in milliseconds since 1970.
@@ -75,6 +77,7 @@ impl RuleInstance {
             history: Mutex::default(),
             last_failure: Mutex::default(),
             failure_streak: FailureStreak::default(),
+            sender_delay: Mutex::default(),
             told_ms: AtomicU64::new(0),
             ticked_unix_ms: node.backend().clock().unix_ms().into(),
             changed: Notify::new(),

@@ -25,6 +25,7 @@ mod log_source;
 mod queued;
 mod reload;
 mod rule_queue;
+mod sender_delay;
 mod silence;
 mod stats;
 mod trace;

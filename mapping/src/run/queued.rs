@@ -204,7 +204,9 @@ fn work(shared: &Shared, instance: &RuleInstance, batch: Vec<Delivery>) -> Worke
     for delivery in rest.by_ref() {
         let clock = shared.node.backend().clock();
         let message = convert::as_record(rule.source(), convert::of_delivery(&delivery, clock.now_ms()));
-        let mut called = instance.call(&rule, &message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
+        let (unix_ms, now_ms) = (clock.unix_ms(), clock.now_ms());
+        let mut called = instance.call(&rule, &message, &mut state, unix_ms, now_ms, &shared.tracers);
+        instance.sender_delay.lock().record(&message.content().origin, unix_ms, called.took, now_ms);
         if matches!(called.result, Ok(Verdict::Retry(_))) {
             state.revert(&std::mem::take(&mut called.changes)); // a call that ends with `retry` has no effects
         }

@@ -1,7 +1,7 @@
 //! `primer cluster`: commands about the cluster of a running broker. This module contains arguments and tables; the
 //! broker does the work.
 
-use std::{collections::BTreeMap, process::ExitCode};
+use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
 use clap::{Args, Subcommand};
 use primer_broker::{
@@ -23,9 +23,12 @@ use crate::{
 /// Commands of `primer cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
-    /// Create a cluster and print the command for adding a node. If the cluster already exists, only print the command.
+    /// Print a single-use invitation for adding one node. Creates the cluster if it does not exist yet.
     #[command(visible_alias = "invite")]
     Create(Create),
+    /// Print the permanent cluster secret as a --join value, for automated deployments and nodes without a data
+    /// directory.
+    Secret(Only),
     /// Show all nodes and the connectivity between them. Exits with status 3 if a node is unreachable or cannot write
     /// to disk.
     Status(Only),
@@ -68,6 +71,9 @@ pub(crate) struct Create {
     /// Only generate a secret for the configuration file. Does not require a running broker.
     #[arg(long)]
     offline: bool,
+    /// How long the invitation is valid, up to 1d [default: 15m].
+    #[arg(long = "for", value_name = "TIME", value_parser = units::time, conflicts_with = "offline")]
+    ttl: Option<Duration>,
     #[command(flatten)]
     target: Target,
 }
@@ -82,8 +88,8 @@ pub(crate) struct Only {
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Join {
-    /// Cluster secret and address, as printed by `primer cluster create`. A broker restored from a backup can omit this
-    /// to rejoin its configured cluster.
+    /// Invitation printed by `primer cluster invite`, or the cluster secret and an address. A broker restored from a
+    /// backup can omit this to rejoin its configured cluster.
     #[arg(value_name = "SECRET@HOST")]
     invitation: Option<String>,
     /// Keep the pending messages of a restored broker. Messages that the cluster has already delivered will be
@@ -125,7 +131,7 @@ pub(crate) struct Ready {
 pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
     let mut is_in_trouble = false;
     match cluster {
-        Cluster::Create(Create { offline: true, target }) => {
+        Cluster::Create(Create { offline: true, target, .. }) => {
             let secret = Secret::generate()
                 .map_err(|_| anyhow::anyhow!("failed to get random bytes from the operating system"))?;
             let secret = secret.reveal();
@@ -133,7 +139,12 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
                 format!("[cluster]\nsecret = {secret:?}\nseeds = [\"HOST-OF-ANOTHER-NODE\"]\n")
             })
         }
-        Cluster::Create(Create { target, .. }) => show(&target, &cluster::Create {}, created),
+        Cluster::Create(Create { ttl, target, .. }) => {
+            show(&target, &cluster::Create { ttl_ms: ttl.map(units::millis) }, created)
+        }
+        Cluster::Secret(Only { target }) => {
+            show(&target, &cluster::GetSecret {}, |secret| format!("{}\n", secret.join))
+        }
         Cluster::Status(Only { target }) => {
             let members = control::call(&target, &GetStatus {})?;
             is_in_trouble =
@@ -189,13 +200,18 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
     Ok(control::exit_code(is_in_trouble))
 }
 
-fn created(Invited { join, is_kept }: &Invited) -> String {
-    const UNKEPT: &str = "\nThis broker has no data directory, so its cluster membership is lost when it stops. Pass \
-                          the same --join value when you restart it.\n";
+fn created(Invited { join, ttl_ms, is_kept }: &Invited) -> String {
+    const UNKEPT: &str = "\nThis broker has no data directory, so its cluster membership is lost when it stops. To \
+                          rejoin after a restart, pass the output of `primer cluster secret` to --join.\n";
     let kept = if *is_kept { "" } else { UNKEPT };
     format!(
-        "Run this command on each new node. Keep it secret, because anyone who has it can join:\n\n  primer init \
-         --join {join}\n{kept}"
+        "Run this command on the new node. The invitation works once and expires in {}:\n\n  primer init \
+         --join {join}\n{kept}",
+        if ttl_ms % 60_000 == 0 {
+            units::count_of(ttl_ms / 60_000, "minute")
+        } else {
+            units::count_of(ttl_ms.div_ceil(1_000), "second")
+        }
     )
 }
 
@@ -218,16 +234,16 @@ pub(crate) fn health(Only { target }: &Only) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn rotated(Rotated { invited, absent }: &Rotated) -> String {
-    let mut shown = "Rotated the cluster secret. Nodes with a data directory need no changes.\n".to_owned();
-    shown.push_str("Nodes that start with an empty disk or from a backup need the new secret.\n");
+fn rotated(Rotated { absent }: &Rotated) -> String {
+    let mut shown = "Rotated the cluster secret and revoked all open invitations.\n".to_owned();
+    shown.push_str("Nodes with a data directory need no changes.\n");
+    shown.push_str("If you deploy nodes with the static secret, get the new one with `primer cluster secret`.\n");
     if !absent.is_empty() {
         let absent = plain(&absent.join(", "));
         shown.push_str(&format!(
             "These nodes still accept the old secret until they reconnect to the cluster: {absent}\n"
         ));
     }
-    shown.push_str(&created(invited));
     shown
 }
 

@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use primer::internal::{frontend::CommandError, storage, tls};
-use primer_diagnostic::{Diagnostic, Hint};
+use primer_diagnostic::{Diagnostic, Hint, escape};
 use serde_json::json;
 
 use crate::control::Refusal;
@@ -30,10 +30,11 @@ pub(crate) fn error_json(code: &str, Diagnostic { message, hint }: &Diagnostic) 
 
 /// Returns `LEVEL: MESSAGE`, with the hint on a second line.
 pub(crate) fn render(level: &str, Diagnostic { message, hint }: &Diagnostic) -> String {
-    match hint {
+    let text = match hint {
         Some(hint) => format!("{level}: {message}\nhint: {hint}"),
         None => format!("{level}: {message}"),
-    }
+    };
+    escape::multiline(text.as_bytes())
 }
 
 /// Returns the message of an error with all its causes, and the outermost hint.

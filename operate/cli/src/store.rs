@@ -12,7 +12,7 @@ use primer_broker::storage::{self, Checked, FileCheck, Folder};
 use primer_dump::Survey;
 use serde_json::{Value, json};
 
-use crate::{report, units::count_of};
+use crate::{report, table::plain, units::count_of};
 
 /// Exit code of a check that could not be completed.
 const NOT_CHECKED: u8 = 2;
@@ -170,14 +170,14 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
     println!("  in queues    {:>14}", survey.in_named_queues);
     println!("  retained     {:>14}", survey.retained);
     if let Some(oldest) = &survey.oldest {
-        println!("oldest message {:>14}  {}, in {}", oldest.sequence, oldest.topic, oldest.queue);
+        println!("oldest message {:>14}  {}, in {}", oldest.sequence, plain(&oldest.topic), plain(&oldest.queue));
     }
     if !survey.queues.is_empty() {
         println!("largest              messages           bytes");
     }
     for queue in &survey.queues {
         let more = queue.groups.map_or_else(String::new, |groups| more(groups, queue.oldest_unix_ms));
-        println!("  {:>25}  {:>14}  {}{more}", queue.messages, queue.bytes, queue.name);
+        println!("  {:>25}  {:>14}  {}{more}", queue.messages, queue.bytes, plain(&queue.name));
     }
     if !survey.tables.is_empty() || !survey.keyed_tables.is_empty() {
         println!("largest               entries           bytes");

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+pub(crate) use primer_diagnostic::escape::line as plain;
 use rustix::termios::tcgetwinsize;
 
 /// Alignment of a column.
@@ -23,7 +24,11 @@ impl Table {
         Self { columns: columns.to_vec(), rows: Vec::new() }
     }
 
-    pub(crate) fn row(&mut self, row: Vec<String>) {
+    /// Adds a row, and escapes its cells.
+    pub(crate) fn row(&mut self, mut row: Vec<String>) {
+        for cell in &mut row {
+            *cell = plain(cell);
+        }
         self.rows.push(row);
     }
 
@@ -58,29 +63,6 @@ impl Table {
 pub(crate) fn terminal_width() -> Option<usize> {
     let size = tcgetwinsize(std::io::stdout()).ok()?;
     (size.ws_col > 0).then(|| usize::from(size.ws_col))
-}
-
-/// Returns the text on a single line, with escapes for all control characters, and for those that turn the direction of
-/// writing.
-pub(crate) fn plain(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character {
-            '\n' => shown.push_str("\\n"),
-            '\r' => shown.push_str("\\r"),
-            '\t' => shown.push_str("\\t"),
-            character if character.is_control() || is_bidi_control(character) => {
-                let _ = write!(shown, "\\u{{{:x}}}", u32::from(character));
-            }
-            character => shown.push(character),
-        }
-    }
-    shown
-}
-
-/// Returns true for an embedding, an override or an isolate (Unicode Standard Annex 9, section 2).
-const fn is_bidi_control(character: char) -> bool {
-    matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 fn chars(text: &str) -> usize {

@@ -1,8 +1,9 @@
 //! Standard output: messages, and the lines of `-d`.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use jiff::Timestamp;
+use primer_diagnostic::escape;
 use primer_mqtt::client::Message;
 
 use crate::{arguments::Output, failure::Failure};
@@ -34,8 +35,13 @@ pub(crate) fn print_lines(lines: &[String]) {
     }
 }
 
+/// Escapes control characters for a terminal. Pipes and files get the exact bytes.
 fn write(bytes: &[u8]) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(bytes)?;
+    if stdout.is_terminal() {
+        stdout.write_all(escape::multiline(bytes).as_bytes())?;
+    } else {
+        stdout.write_all(bytes)?;
+    }
     stdout.flush()
 }

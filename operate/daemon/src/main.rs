@@ -1,5 +1,8 @@
 //! The binary `primer`. Its commands are in `primer-cli`.
 
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
+mod allocator;
+
 fn main() -> std::process::ExitCode {
     primer_cli::run()
 }

@@ -109,8 +109,11 @@ impl App {
 
     /// Returns a link that ends with the login of its maker, as does the session that it opens.
     pub(crate) fn sign_in_link(&self, role: Role, maker: Option<Arc<dyn frontend::Caller>>) -> String {
-        let name = maker.as_ref().and_then(|maker| maker.user()).unwrap_or("sign-in link").into();
-        let credential = Credential::new(move || maker.as_ref().is_none_or(|maker| maker.is_authorized()));
+        let user = maker.as_ref().and_then(|maker| maker.user());
+        let name = user.unwrap_or("sign-in link").into();
+        // Delayed messages that are published from the link's session depend on the same password.
+        let password = user.map(|user| self.entrance.password_credential(user)).unwrap_or_default();
+        let credential = password.and(Credential::new(move || maker.as_ref().is_none_or(|by| by.is_authorized())));
         format!("{}/login?token={}", self.url(), self.links.issue(Holder { name, role, credential }))
     }
 

@@ -8,7 +8,7 @@ use std::{
 use axum::{
     Extension, body,
     body::{Body, HttpBody},
-    extract::{Request, State},
+    extract::{Query, Request, State},
     http::{HeaderMap, HeaderValue, StatusCode, header, uri::Authority},
     middleware::Next,
     response::{IntoResponse, Response},
@@ -165,17 +165,11 @@ pub(crate) async fn route(
         .await
         .map_err(|_| ApiError::bad("timed out after 10s waiting for the request body"))?;
     let bytes = bytes.map_err(|_| ApiError::too_large())?;
+    let query = Query::<Value>::try_from_uri(&head.uri).map(|query| query.0).unwrap_or_default();
     let request = Request::from_parts(head, bytes.clone().into());
     // In a task, so that a change is completed and logged even if the caller hangs up.
     let permit = Arc::clone(&app.changes).acquire_owned().await;
-    // The caller may have held the body back until the login has ended.
-    if !caller.credential.holds() {
-        return Err(ApiError::new(
-            StatusCode::UNAUTHORIZED,
-            "UNAUTHORIZED",
-            "credentials have expired or been revoked",
-        ));
-    }
+    caller.require_valid()?;
     let change = primer::internal::system::spawn(async move {
         let response = next.run(request).await;
         match response.extensions().get() {
@@ -184,9 +178,9 @@ pub(crate) async fn route(
                 app.console.note_refusal(&caller.actor, &format!("{what} failed"));
             }
             Some(Audit::Detail(detail)) => {
-                app.console.note_change(&caller.actor, &with_arguments(&format!("{what} {detail}"), &bytes));
+                app.console.note_change(&caller.actor, &with_arguments(&format!("{what} {detail}"), &query, &bytes));
             }
-            None => app.console.note_change(&caller.actor, &with_arguments(&what, &bytes)),
+            None => app.console.note_change(&caller.actor, &with_arguments(&what, &query, &bytes)),
         }
         app.console.save_audit().await;
         drop(permit);
@@ -195,13 +189,14 @@ pub(crate) async fn route(
     Ok(change.await?)
 }
 
-/// Appends the fields of a JSON body to the summary of a change, except for the object that the summary already names.
-fn with_arguments(summary: &str, body: &[u8]) -> String {
+/// Appends the fields of a JSON body and the query parameters to the summary of a change, except for the object that
+/// the summary already names.
+fn with_arguments(summary: &str, query: &Value, body: &[u8]) -> String {
     let request: Value = serde_json::from_slice(body).unwrap_or_default();
     let is_named = |name: &str, value: &Value| {
         ["id", "name", "who"].contains(&name) && summary.split(' ').any(|word| value.as_str() == Some(word))
     };
-    format!("{summary}{}", format_arguments(&request, is_named))
+    format!("{summary}{}{}", format_arguments(&request, is_named), format_arguments(query, is_named))
 }
 
 /// Cuts a download when the credential of its caller ends.

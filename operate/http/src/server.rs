@@ -72,7 +72,10 @@ pub(crate) async fn run(app: Arc<App>, socket: TcpListener) {
     let mut router = None;
     loop {
         let Ok((stream, address)) = socket.accept().await else {
-            sleep(GRACE).await; // out of file descriptors
+            // The process is out of file descriptors.
+            if !app.entrance.close_spare_file() {
+                sleep(GRACE).await;
+            }
             continue;
         };
         all.make_room().await;

@@ -19,6 +19,7 @@ const PAGES = {
   memory: 'queues',
   rule_suspended: 'rules',
   rule_field: 'rules',
+  rule_delayed: 'rules',
   store: 'store',
   twins_full: 'devices',
 };
@@ -95,6 +96,7 @@ function ofClient(kind, clientid) {
     case 'slow_consumer':
       return action('operator', `Disconnect ${name}`, end(false), `Disconnect ${clientid}?`);
     case 'queue_overflow':
+    case 'subscription_load':
       return lastResort(action('operator', `Delete session of ${name}`, end(true), 'Discard its queued messages?'));
     case 'connect_refused':
     case 'not_authorized':

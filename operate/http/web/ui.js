@@ -8,7 +8,14 @@ import { clock, count, hex, quote } from './format.js';
 import { icon } from './icons.js';
 import { may, state, update } from './live.js';
 
-const build = htm.bind(h);
+/** Escapes bidirectional controls, with which a client could disguise its name or reorder the text around it. */
+function visible(child) {
+  if (Array.isArray(child)) return child.map(visible);
+  if (typeof child !== 'string') return child;
+  return child.replace(/[\u202a-\u202e\u2066-\u2069]/g, (control) => `\\u{${control.charCodeAt(0).toString(16)}}`);
+}
+
+const build = htm.bind((type, props, ...children) => h(type, props, ...children.map(visible)));
 
 /** Gives a template with several roots a key. Otherwise Preact confuses neighbours, and a form loses its text. */
 export function html(template, ...values) {
@@ -149,7 +156,9 @@ export const field = (label, name, more = {}) => html`
   <label>${label}<input name=${name} autocapitalize="off" autocomplete="off" spellcheck=${false} ...${more} /></label>`;
 
 export const choice = (label, name, options) => html`
-  <label>${label}<select name=${name}>${options.map((one) => html`<option>${one}</option>`)}</select></label>`;
+  <label>${label}<select name=${name}>
+    ${options.map((one) => html`<option value=${one}>${one}</option>`)}
+  </select></label>`;
 
 /** Shows buttons that set a value in the URL. */
 export function switches(name, labels, also = {}) {

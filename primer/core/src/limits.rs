@@ -30,6 +30,9 @@ pub const EXPIRY_SEEN_PER_MS: u64 = 2_000;
 /// Number of stored messages to load at once, so that a backlog is read in few, large reads.
 pub const LOAD_WINDOW: usize = 256;
 
+/// Bytes of unacknowledged messages that a consumer may hold however little memory there is.
+pub const WINDOW_BYTES_MIN: usize = 256 << 10;
+
 /// Bytes of a queue's messages to load at once.
 pub const LOAD_BYTES: usize = 4 << 20;
 

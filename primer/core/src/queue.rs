@@ -133,7 +133,9 @@ pub struct Queue<T> {
     /// Number of active holds; see [`Queue::hold`].
     holds: u32,
     last_trim: Option<Box<TrimCause>>,
-    keys_bytes_max: usize,
+    // Not `usize`, because a node can have a million queues.
+    keys_bytes_max: u32,
+    windows_bytes_max: u32,
 }
 
 impl<T: Content> Queue<T> {
@@ -150,7 +152,8 @@ impl<T: Content> Queue<T> {
             occupancy_at_leader: None,
             holds: 0,
             last_trim: None,
-            keys_bytes_max: KEYS_BYTES_MAX,
+            keys_bytes_max: KEYS_BYTES_MAX as u32,
+            windows_bytes_max: u32::MAX,
         }
     }
 
@@ -496,15 +499,21 @@ impl<T: Content> Queue<T> {
 
     /// Limits the memory in which each group keeps its busy keys and the messages that wait for them. At the limit, the
     /// group reads no further until some are finished.
-    pub const fn limit_keys(&mut self, bytes_max: usize) {
-        self.keys_bytes_max = bytes_max;
+    pub fn limit_keys(&mut self, bytes_max: usize) {
+        self.keys_bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
+    }
+
+    /// Limits the approximate size of the messages that the consumers of one group hold together. Each consumer can
+    /// always hold [`WINDOW_BYTES_MIN`](crate::limits::WINDOW_BYTES_MIN), or one message.
+    pub fn limit_windows(&mut self, bytes_max: usize) {
+        self.windows_bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
     }
 
     /// Returns true if a group has reached the limit of [`limit_keys`](Self::limit_keys).
     #[must_use]
     pub fn is_blocked_by_keys(&self, group: GroupId) -> bool {
         let keys = self.tracker.groups.get(usize::from(group.0)).and_then(|group| group.keys.as_ref());
-        keys.is_some_and(|keys| keys.memory() >= self.keys_bytes_max)
+        keys.is_some_and(|keys| keys.memory() >= self.keys_bytes_max as usize)
     }
 
     /// Returns the number of messages that a group has set aside because their key is busy.
@@ -548,7 +557,8 @@ impl<T: Content> Queue<T> {
                         slot,
                         now_ms,
                         deliveries_max,
-                        keys_bytes_max: self.keys_bytes_max,
+                        keys_bytes_max: self.keys_bytes_max as usize,
+                        windows_bytes_max: self.windows_bytes_max as usize,
                     }
                     .run();
                 }

@@ -236,34 +236,42 @@ impl Draft {
             content.iter().for_each(|part| self.memory.extend_from_slice(part));
             1
         } else {
-            let mut body = Vec::with_capacity(len_max);
-            put_head(&mut body);
-            content.iter().for_each(|part| body.extend_from_slice(part));
-            if body.len() <= PART_BYTES { self.whole(&body) } else { self.split(&body) }
+            let mut head = Vec::new();
+            put_head(&mut head);
+            self.long_record(&[&[&head[..]], content].concat())
         };
         let payload = content.last().map_or(0, |part| part.len() as u32);
         self.entries.push(Entry { ticket, end: self.memory.len(), rows, payload, destinations: destinations.count });
     }
 
-    fn whole(&mut self, body: &[u8]) -> u32 {
-        record::begin(&mut self.memory, Kind::Message);
-        self.memory.extend_from_slice(body);
-        1
-    }
-
-    /// Splits a body into several rows. All rows but the last are full, so that their boundaries can be found again.
-    fn split(&mut self, body: &[u8]) -> u32 {
-        let (first, rest) = body.split_at(PART_BYTES - 2);
-        let chunks = rest.chunks(PART_BYTES);
-        record::begin(&mut self.memory, Kind::Head);
-        self.memory.extend_from_slice(&(chunks.len() as u16).to_le_bytes());
-        self.memory.extend_from_slice(first);
-        let rows = 1 + chunks.len() as u32;
-        for chunk in chunks {
-            record::begin(&mut self.memory, Kind::Chunk);
-            self.memory.extend_from_slice(chunk);
+    /// Appends the concatenation of `parts` as one record, and returns its number of rows. All rows but the last are
+    /// full, so that their boundaries can be found again.
+    fn long_record(&mut self, parts: &[&[u8]]) -> u32 {
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        let rows = if len <= PART_BYTES { 1 } else { (len + 2).div_ceil(PART_BYTES) };
+        // Growing step by step would copy a large message several times, and could leave twice its size allocated.
+        self.memory.reserve(rows * HEADER_BYTES + len + 2);
+        let mut free = PART_BYTES;
+        if rows == 1 {
+            record::begin(&mut self.memory, Kind::Message);
+        } else {
+            record::begin(&mut self.memory, Kind::Head);
+            self.memory.extend_from_slice(&((rows - 1) as u16).to_le_bytes());
+            free -= 2;
         }
-        rows
+        for mut rest in parts.iter().copied() {
+            while !rest.is_empty() {
+                if free == 0 {
+                    record::begin(&mut self.memory, Kind::Chunk);
+                    free = PART_BYTES;
+                }
+                let (now, later) = rest.split_at(free.min(rest.len()));
+                self.memory.extend_from_slice(now);
+                free -= now.len();
+                rest = later;
+            }
+        }
+        rows as u32
     }
 }
 

@@ -160,7 +160,7 @@ fn append(opener: &Opener, file: Lengths, deltas: &[u8]) -> io::Result<Lengths> 
 
 fn replace(opener: &Opener, state: &StoreState, about: &About) -> io::Result<Lengths> {
     let snapshot = state.snapshot();
-    let about = About { parts: snapshot.len() as u32, ..*about };
+    let about = About { parts: Some(snapshot.len() as u32), ..*about };
     let seal = opener.seal();
     let part_row = |(part, body): (u32, &Vec<u8>)| seal.row(Kind::Snapshot, about.base, &snapshot_body(part, body));
     let about_row = seal.row(Kind::About, about.base, &about.encode());

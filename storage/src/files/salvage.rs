@@ -108,7 +108,7 @@ impl Salvaged {
     /// Returns the snapshot at the start of the segment, if all parts were found.
     pub(crate) fn snapshot(&self) -> Option<Vec<Vec<u8>>> {
         let about = self.about.as_ref()?;
-        (1..=about.parts).map(|part| self.snapshots.get(&(about.base, part)).cloned()).collect()
+        (1..=about.snapshot_rows()).map(|part| self.snapshots.get(&(about.base, part)).cloned()).collect()
     }
 
     /// Returns the sequence number of the last row. For a segment without rows, that is the number before its base.

@@ -211,7 +211,7 @@ const fn name(part: Part) -> &'static str {
 }
 
 fn check_snapshot(segment: &Segment, file: &mut FileCheck) {
-    file.rows += 1 + u64::from(segment.about.parts);
+    file.rows += 1 + u64::from(segment.about.snapshot_rows());
     match segment.snapshot() {
         Ok(Some(bodies)) => {
             let mut state = StoreState::default();

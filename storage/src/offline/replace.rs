@@ -62,7 +62,7 @@ impl Building {
         identity::write(&*disk, salt).map_err(|error| unwritable(error.to_string()))?;
         let stats = Arc::new(Stats::default());
         let opener = Opener::new(Arc::clone(&disk), stats, options.segment_bytes(), salt);
-        let about = About { salt, number: 1, base: 1, parts: 0, incarnation, next_queue: 0, damaged: 0 };
+        let about = About { salt, number: 1, base: 1, parts: Some(0), incarnation, next_queue: 0, damaged: 0 };
         let made = opener.make(about, &[], Rows::default(), ACTIVE_CACHE_BYTES);
         drop(made.map_err(|error| unwritable(error.to_string()))?);
         Store::open(disk, options, None, &mut |_, _| {}).map(|(store, ..)| store)

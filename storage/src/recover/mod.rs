@@ -253,7 +253,9 @@ pub(crate) fn gather(
         remove_summaries(&**disk, &BTreeMap::new()).map_err(|error| OpenError::Unwritable(error.to_string()))?;
     }
     let is_usable = |number: &u64| summary::read(&opener, *number).is_ok_and(|summary| !summary.is_outdated(&state));
-    let usable: Vec<u64> = summaries.keys().copied().filter(is_usable).collect();
+    // The segments that the state is rebuilt from must be verified, or corrupt deltas would go unnoticed.
+    let verified_from = last_snapshot(&opened).map_or(0, |about| about.number);
+    let usable: Vec<u64> = summaries.range(..verified_from).map(|(number, _)| *number).filter(is_usable).collect();
     if usable.len() < summaries.len() {
         drop((opened, refused, mirror, state));
         return gather(disk, options, stats, &usable);
@@ -284,13 +286,17 @@ pub(crate) fn gather(
         summaries,
         indexes: Indexes::default(),
     };
-    let newest = numbers.last().max(listed.numbers.last()).copied().unwrap_or(0);
     if needs_fresh {
-        recovered.begin_fresh(newest + 1, &refused)?;
+        recovered.begin_fresh(numbers.last().max(listed.numbers.last()).map_or(1, |newest| newest + 1), &refused)?;
     }
     recovered.set_aside(refused)?;
     recovered.report.segments = recovered.segments.len() as u64;
     Ok(Gathered { recovered, is_fresh: needs_fresh, known_damaged })
+}
+
+/// Returns the description of the newest segment that has a snapshot.
+pub(crate) fn last_snapshot(segments: &BTreeMap<u64, Arc<Segment>>) -> Option<&About> {
+    segments.values().map(|segment| &segment.about).rfind(|about| about.parts.is_some())
 }
 
 /// Removes all summaries but those that `stay`.
@@ -315,7 +321,7 @@ pub(crate) fn read_salt(disk: &dyn Disk) -> Result<Option<u64>, OpenError> {
 /// that the deltas of the copy would undo.
 fn is_superseded(mirror: &Salvaged, opened: &BTreeMap<u64, Arc<Segment>>, refused: &[Refused]) -> bool {
     let Some(own) = &mirror.about else { return false };
-    let is_later = |about: &About| about.number > own.number;
+    let is_later = |about: &About| about.number > own.number && about.parts.is_some();
     let is_later_and_whole =
         |file: &Refused| file.found.about.as_ref().is_some_and(is_later) && file.found.snapshot().is_some();
     opened.values().any(|segment| is_later(&segment.about)) || refused.iter().any(is_later_and_whole)
@@ -426,7 +432,7 @@ impl Recovered {
             salt: self.opener.salt,
             number,
             base: self.journal_from(),
-            parts: snapshot.len() as u32,
+            parts: Some(snapshot.len() as u32),
             incarnation: self.report.incarnation,
             next_queue: self.next_queue,
             damaged: self.suspects.values().sum(),

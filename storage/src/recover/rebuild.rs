@@ -63,7 +63,8 @@ fn newest_snapshot(opened: &BTreeMap<u64, Arc<Segment>>, found: &[&Salvaged], re
     }
     let of_opened = opened.values().map(|segment| (&segment.about, From::Opened(segment)));
     let of_found = found.iter().filter_map(|file| Some((file.about.as_ref()?, From::Salvaged(file))));
-    let mut all: Vec<(&About, From<'_>)> = of_opened.chain(of_found).collect();
+    let mut all: Vec<(&About, From<'_>)> =
+        of_opened.chain(of_found).filter(|(about, _)| about.parts.is_some()).collect();
     // Two segments have the same base if no checkpoint came between them. The later one has the newer snapshot.
     all.sort_by_key(|(about, _)| std::cmp::Reverse((about.base, about.number)));
     for (about, from) in all {

@@ -166,6 +166,13 @@ impl Store {
         self.shared.pending_bytes.load(Ordering::Relaxed) > soft || self.shared.is_making_room.load(Ordering::Acquire)
     }
 
+    /// Returns true if the pending drafts have grown to twice the size at which the store is
+    /// [congested](Self::is_congested). That takes many concurrent publishers, or large messages.
+    #[must_use]
+    pub fn is_backed_up(&self) -> bool {
+        self.shared.pending_bytes.load(Ordering::Relaxed) > 2 * PENDING_BYTES_SOFT as u64
+    }
+
     /// Returns the maximum bytes for the messages of one draft. The same limit applies to its changes. A longer draft
     /// is refused, and its group fails.
     #[must_use]

@@ -20,10 +20,10 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 const SMALL_DISK: &[&str] = &["--disk-limit", "64M"];
 
 /// Publishes that a device has in flight.
-const WINDOW: u32 = 100;
+pub(super) const WINDOW: u32 = 100;
 
 /// Starts a site with the queue `jobs` and the offline session `office`, which both collect `plant/#`.
-fn site(place: &Place, args: &[&str], tables: &str, queue_options: &str) -> Broker {
+pub(super) fn site(place: &Place, args: &[&str], tables: &str, queue_options: &str) -> Broker {
     let mut broker = site_with(place, tables);
     broker.add_args(args);
     broker.restart();
@@ -38,19 +38,19 @@ fn site(place: &Place, args: &[&str], tables: &str, queue_options: &str) -> Brok
 }
 
 /// Returns the configuration of a bridge whose remote is down.
-fn bridge(keys: &str) -> String {
+pub(super) fn bridge(keys: &str) -> String {
     format!("[bridges.up]\naddress = \"mqtt://127.0.0.1:{}\"\nout = [{{ topic = \"plant/#\" }}]\n{keys}\n", free_port())
 }
 
-fn connect(broker: &Broker, user: &str) -> Client {
+pub(super) fn connect(broker: &Broker, user: &str) -> Client {
     Client::open(broker.addr(), &login("", user, "secret"))
 }
 
-fn office(broker: &Broker) -> Client {
+pub(super) fn office(broker: &Broker) -> Client {
     Client::open(broker.addr(), &login("office", "office", "secret").clean(false).session_expiry(3600))
 }
 
-fn worker(broker: &Broker, filter: &str) -> Client {
+pub(super) fn worker(broker: &Broker, filter: &str) -> Client {
     let mut worker = connect(broker, "office");
     assert_eq!(worker.subscribe(filter, 1), 1);
     worker
@@ -154,7 +154,7 @@ fn failing_key_blocks_no_other_key_and_raises_alarm() {
 #[ignore = "slow"]
 fn retained_and_delayed_messages_at_their_limit_do_not_displace_backlog() {
     let place = Place::new();
-    let broker = site(&place, &["--memory-limit", "16M"], &bridge(""), "");
+    let broker = site(&place, &["--memory-limit", "32M"], &bridge(""), "");
     let mut hoarder = connect(&broker, "sensor");
     for (prefix, count) in [("kept", 70_000), ("$delayed/3600/later", 10_000)] {
         let mut refused = 0;
@@ -218,7 +218,7 @@ fn messages_of_missing_newest_segment_are_counted_after_clean_stop() {
 #[ignore = "slow"]
 fn many_bound_queues_do_not_fill_memory() {
     let place = Place::new();
-    let broker = site(&place, &["--memory-limit", "16M"], "", "");
+    let broker = site(&place, &["--memory-limit", "32M"], "", "");
     (0..80).for_each(|number| _ = against(&broker, &format!("queue create q{number} --bind plant/#")).text());
     publish(&broker, "flood", 0..3_000, 86, &[]);
     assert!(drain(worker(&broker, "$queue/q79/#"), 2_999).1.into_iter().eq(0..3_000));
@@ -229,7 +229,7 @@ fn many_bound_queues_do_not_fill_memory() {
 #[ignore = "slow"]
 fn concurrent_bursts_to_many_offline_sessions_are_accepted() {
     let place = Place::new();
-    let broker = site(&place, &["--memory-limit", "16M"], "", "");
+    let broker = site(&place, &["--memory-limit", "32M"], "", "");
     let display = |number: u32| {
         let connect = login(&format!("display{number}"), "office", "secret").clean(false).session_expiry(3600);
         Client::open(broker.addr(), &connect)

@@ -35,7 +35,7 @@ fn peak_mb(broker: &Broker) -> u64 {
 #[test]
 fn compression_is_declined_beyond_memory_share() {
     let place = Place::new();
-    let broker = start(&place, "[node]\nmemory_limit = '16M'\n");
+    let broker = start(&place, "[node]\nmemory_limit = '32M'\n");
     // The broker accepts the offer by sending a zero byte before the CONNACK.
     let offer = || {
         let connect = wire::connect(Version::V5, "").props(&[prop::user_property("primer-compress", "deflate")]);
@@ -126,7 +126,7 @@ fn an_ingress_rule_rests_only_for_the_client_that_exhausts_it() {
 #[ignore = "slow"]
 fn one_user_leaves_room_for_the_twins_of_others() {
     let place = Place::new();
-    let broker = start(&place, &format!("{USERS}[node]\nmemory_limit = '8M'\n[devices]\ntwin = true"));
+    let broker = start(&place, &format!("{USERS}[node]\nmemory_limit = '16M'\n[devices]\ntwin = true"));
     let is_accepted = |user, thing: u32| {
         let mut client = connect(&broker, user);
         let topic = format!("$aws/things/{user}{thing}/shadow/update");

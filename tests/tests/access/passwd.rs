@@ -26,7 +26,7 @@ fn users_are_created_changed_and_removed_and_all_else_stays() {
     assert_eq!(created.text(), format!("created user \"alice\"\n{RELOAD}"));
     let mode = fs::metadata(&file).expect("the file").permissions().mode() & 0o777;
     assert_eq!(mode, 0o600, "{mode:o}");
-    assert!(place.read("users").starts_with("alice:$argon2id$v=19$m=19456,t=2,p=1$"));
+    assert!(place.read("users").starts_with("alice:$argon2id$v=19$m=7168,t=5,p=1$"));
     fs::write(&file, format!("# people\n{}\n# devices\n", place.read("users"))).expect("the file");
     fs::set_permissions(&file, PermissionsExt::from_mode(0o640)).expect("its mode");
     let owner = fs::metadata(&file).expect("the file").uid();

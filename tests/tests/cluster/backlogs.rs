@@ -14,7 +14,7 @@ use crate::cluster::fixture::{
 use crate::durable::fixture::await_that;
 
 /// An entry of 32 bytes for each of the messages would take more than this memory. The disk has short segments.
-const SMALL_BOX: &[&str] = &["--memory-limit", "8M", "--disk-limit", "68M"];
+const SMALL_BOX: &[&str] = &["--memory-limit", "16M", "--disk-limit", "68M"];
 const MESSAGES: u32 = 300_000;
 const WINDOW: u16 = 500;
 
@@ -112,7 +112,7 @@ fn a_long_backlog_is_compressed_refills_an_empty_node_and_is_purged_at_both() {
 #[ignore = "slow"]
 fn a_flood_of_dead_letters_stays_within_the_memory() {
     const FLOOD_MIB: u64 = 200;
-    let node = Broker::with_args(&[DATA, &["--memory-limit", "16M"]].concat());
+    let node = Broker::with_args(&[DATA, &["--memory-limit", "32M"]].concat());
     json(&node, &["queue", "create", "q", "--max-messages", "1", "--overflow", "dead_letter"]);
     let mut client = Client::v5(node.addr(), "camera");
     let before_bytes = node.resident_bytes();

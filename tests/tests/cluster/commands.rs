@@ -38,7 +38,9 @@ fn brokers_join_and_leave_while_they_run() {
     fails(&two, &["cluster", "status"], "not part of a cluster");
     let created = json(&one, &["cluster", "create"]);
     let invitation = created["join"].as_str().expect("a line").to_owned();
-    assert_eq!(json(&one, &["cluster", "create"])["join"], invitation, "it repeats the line");
+    let secret = json(&one, &["cluster", "secret"]);
+    assert_ne!(json(&one, &["cluster", "create"])["join"], invitation, "each invitation is new");
+    assert_eq!(json(&one, &["cluster", "secret"]), secret, "the cluster stays the same");
     // After a wrong secret or address, the broker is still alone and can try again.
     let host = invitation.rsplit_once('@').expect("SECRET@HOST").1;
     fails(&two, &["cluster", "join", &format!("a secret with a mistake@{host}")], "cluster secret mismatch");

@@ -256,7 +256,7 @@ fn a_user_leaves_room_for_the_retained_and_delayed_messages_of_others() {
     let site = site();
     let payload = [7; 50_000];
     for (prefix, retains) in [("", true), ("$delayed/3600/", false)] {
-        let node = Broker::with_args(&["--config", &site.arg("primer.toml"), "--memory-limit", "16M"]);
+        let node = Broker::with_args(&["--config", &site.arg("primer.toml"), "--memory-limit", "32M"]);
         let publish = |client: &mut Client, user: &str, number: usize| {
             let packet = wire::publish(Version::V5, &format!("{prefix}dev/{user}/{number}"), &payload);
             client.publish_packet(if retains { packet.retain() } else { packet }, 1)
@@ -277,7 +277,7 @@ fn a_user_with_two_shares_leaves_room_for_the_others() {
         "--config",
         &site.arg("primer.toml"),
         "--memory-limit",
-        "16M",
+        "32M",
         "--set",
         "sessions.overflow=reject",
     ]);

@@ -38,7 +38,7 @@ fn node_count(node: &Broker) -> usize {
 #[ignore = "slow"]
 fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
     let mut cluster = Cluster::start_with(2, DATA);
-    let join = invitation(&cluster.nodes[0], "invite");
+    let join = invitation(&cluster.nodes[1], "invite");
     let far = Broker::start();
     let remote = format!("mqtt://{}", far.addr());
     json(
@@ -77,7 +77,7 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
 #[ignore = "slow"]
 fn a_copy_of_a_live_node_is_named_and_stays_out() {
     let mut cluster = Cluster::start_with(2, DATA);
-    let join = invitation(&cluster.nodes[1], "invite");
+    let join = invitation(&cluster.nodes[1], "secret");
     await_ready(&cluster.nodes[0]);
     let original = &mut cluster.nodes[0];
     stop(original);
@@ -109,13 +109,13 @@ fn a_copy_of_a_live_node_is_named_and_stays_out() {
 #[ignore = "slow"]
 fn a_restored_broker_says_what_keeps_it_from_joining() {
     let mut cluster = Cluster::start_with(2, DATA);
-    let join = invitation(&cluster.nodes[1], "invite");
+    let join = invitation(&cluster.nodes[1], "secret");
     let node = &mut cluster.nodes[0];
     Client::v5(node.addr(), "").publish("$queue/jobs", "once", 1);
     stop(node);
     run_beside(node, &["backup", "--data", "data", "all.jsonl"]);
     run_beside(node, &["restore", "--data", "spare", "all.jsonl"]);
-    invitation(&cluster.nodes[1], "rotate");
+    json(&cluster.nodes[1], &["cluster", "rotate"]);
 
     let data = cluster.nodes[0].dir().join("spare");
     let spare = start("spare", &["--data", data.to_str().expect("a path"), "--join", &join]);
@@ -129,12 +129,13 @@ fn a_restored_broker_says_what_keeps_it_from_joining() {
 #[ignore = "slow"]
 fn the_secret_is_rotated_without_a_stop() {
     let mut cluster = Cluster::start_with(3, DATA);
-    let old = invitation(&cluster.nodes[0], "invite");
+    let old = invitation(&cluster.nodes[0], "secret");
     await_ready(&cluster.nodes[2]);
     stop(&mut cluster.nodes[2]);
     let mut reader = worker(&cluster.nodes[1], "n");
-    invitation(&cluster.nodes[0], "rotate");
-    let new = invitation(&cluster.nodes[0], "rotate");
+    json(&cluster.nodes[0], &["cluster", "rotate"]);
+    json(&cluster.nodes[0], &["cluster", "rotate"]);
+    let new = invitation(&cluster.nodes[0], "secret");
     assert!(old.contains(SECRET) && !new.contains(SECRET));
     publish_numbers(&cluster.nodes[0], "n", 0..5);
     expect_numbers(&mut reader, 0..5);
@@ -149,7 +150,7 @@ fn the_secret_is_rotated_without_a_stop() {
     cluster.nodes[2].start_again();
     let secret_of = |line: &str| line.split_once('@').expect("a line").0.to_owned();
     eventually("the late node has the secret", || {
-        secret_of(&invitation(&cluster.nodes[2], "invite")) == secret_of(&new)
+        secret_of(&invitation(&cluster.nodes[2], "secret")) == secret_of(&new)
     });
     let newcomer = start("newcomer", &["--join", &new]);
     eventually("all nodes are connected", || node_count(&newcomer) == 4);

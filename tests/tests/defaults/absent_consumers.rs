@@ -9,7 +9,7 @@ use primer_harness::{
 use crate::cluster::fixture::Cluster;
 
 const QUOTA_EXCEEDED: u8 = 0x97;
-const SMALL: &[&str] = &["--memory-limit", "16M"];
+const SMALL: &[&str] = &["--memory-limit", "32M"];
 
 fn forget_session(broker: &Broker, id: &str) {
     let mut client = Client::v311_with(broker.addr(), id, |connect| connect.clean(false));

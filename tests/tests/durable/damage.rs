@@ -49,7 +49,7 @@ fn take_jobs(broker: &Broker) -> Vec<usize> {
 #[ignore = "slow"]
 fn a_bad_page_under_a_running_broker_costs_its_jobs_and_raises_an_alarm() {
     // A job that is still in memory would not be lost.
-    let broker = broker_with(&[SMALL_DISK, &["--memory-limit", "8M"]].concat());
+    let broker = broker_with(&[SMALL_DISK, &["--memory-limit", "16M"]].concat());
     publish_jobs(&broker, "$queue/jobs", JOBS);
     zero_pages_with(&broker.dir().join(FIRST_SEGMENT), "<3000>");
 

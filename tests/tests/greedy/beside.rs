@@ -4,7 +4,7 @@ use primer_harness::wire::{Ack, Version, connect, publish, subscribe};
 use primer_harness::{Broker, Client, Launch, Raw};
 
 use crate::greedy::neighbour::Neighbour;
-use crate::greedy::subscriptions::join_groups;
+use crate::greedy::subscriptions::{MANY_FILTERS, join_groups};
 
 /// Name of a greedy load, and the function that puts the load on a broker.
 type Load = (&'static str, fn(&Broker));
@@ -18,7 +18,7 @@ fn an_ordinary_client_is_served_beside_greedy_ones() {
         ("20 connections that do not read 50 MB", connections_that_do_not_read),
     ];
     for (name, load) in loads {
-        let broker = Broker::start();
+        let broker = Broker::with_args(&MANY_FILTERS);
         let neighbour = Neighbour::of(&broker);
         load(&broker);
         neighbour.leave(name);

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use primer_harness::{Broker, Client, wire::prop};
 
-use crate::{
-    durable::fixture::await_that,
-    greedy::neighbour::{Neighbour, assert_idle},
-};
+use crate::greedy::neighbour::{Neighbour, assert_idle};
 
 /// User properties of a job that no worker has had before.
 const FIRST_DELIVERY: [(&str, &str); 1] = [("primer-topic", "$queue/jobs")];
@@ -85,29 +82,4 @@ fn a_worker_with_a_small_session_gets_all_jobs() {
     }
     worker.subscribe("$browse/dead/jobs", 1);
     worker.expect_no_publish_before_ping();
-}
-
-/// Each emptied queue stayed allocated for 30 days because of its idle default group, until memory ran out.
-#[test]
-#[ignore = "slow"]
-fn emptied_reply_queues_release_memory() {
-    let broker = Broker::with_args(&["--memory-limit", "16M"]);
-    fill(&broker, "jobs", 1);
-    let mut client = Client::v5(broker.addr(), "client");
-    // About 6,500 queues fit into the limit.
-    for n in 0..8_000 {
-        let queue = format!("$queue/reply{n}");
-        await_that("a new queue is accepted", Duration::from_secs(20), || client.publish(&queue, "reply", 1) == 0);
-        assert_eq!(client.subscribe(&queue, 1), 1);
-        assert_eq!(client.recv().text(), "reply");
-        client.unsubscribe(&queue);
-    }
-    await_that("a retained message is accepted", Duration::from_secs(20), || {
-        client.publish_retained("state", vec![0; 500_000], 1) < 0x80
-    });
-    assert_eq!(client.publish("$queue/reply0", "late", 1), 0);
-    for (queue, expected) in [("$queue/reply0", "late"), ("$queue/jobs", "0")] {
-        client.subscribe(queue, 1);
-        assert_eq!(client.recv().text(), expected);
-    }
 }

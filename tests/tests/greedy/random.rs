@@ -157,7 +157,7 @@ fn run(args: &[&str], seed: u64) {
 #[ignore = "slow"]
 fn a_broker_with_small_limits_serves_comes_to_rest_and_stops() {
     let limits =
-        ["--set", "sessions.max_queued_messages=10", "--set", "sessions.max_queued_bytes=100K", "--memory-limit", "4M"];
+        ["--set", "sessions.max_queued_messages=10", "--set", "sessions.max_queued_bytes=100K", "--memory-limit", "8M"];
     run(&limits, number("PRIMER_SEED", 1));
 }
 
@@ -167,6 +167,6 @@ fn a_broker_with_a_small_disk_serves_comes_to_rest_and_stops() {
     let folder = ScratchDir::new("random");
     let data = folder.arg("data");
     let limits =
-        ["--set", "sessions.max_queued_messages=50", "--memory-limit", "8M", "--disk-limit", "40M", "--data", &data];
+        ["--set", "sessions.max_queued_messages=50", "--memory-limit", "16M", "--disk-limit", "40M", "--data", &data];
     run(&limits, number("PRIMER_SEED", 2));
 }

@@ -91,7 +91,7 @@ fn retained_messages_that_grow_have_their_share_of_the_disk() {
 #[ignore = "slow"]
 fn who_does_not_read_has_its_share_and_no_more() {
     let folder = Folder::new("memory", USERS);
-    let broker = folder.start(&["--memory-limit", "64M"]);
+    let broker = folder.start(&["--memory-limit", "128M"]);
     let neighbour = Neighbour::of(&broker);
     let mut silent: Vec<Raw> = Vec::new();
     for n in 0..20 {
@@ -122,7 +122,7 @@ fn who_does_not_read_has_its_share_and_no_more() {
 fn sessions_that_never_end_leave_room_for_others() {
     let folder = Folder::new("sessions", USERS);
     let data = folder.0.arg("data");
-    let args = ["--data", &data, "--memory-limit", "1M"];
+    let args = ["--data", &data, "--memory-limit", "2M"];
     let mut broker = folder.start(&args);
     let lasting = |n: u32| greedy(&format!("{n:0>4000}")).clean(false).session_expiry(u32::MAX);
     // Opens sessions until the broker refuses one; returns the number of sessions.
@@ -188,7 +188,8 @@ fn names_that_somebody_makes_up_leave_room_for_others() {
 fn identifiers_of_many_subscriptions_are_not_written_with_each_message() {
     let folder = Folder::new("identifiers", "");
     let data = folder.0.arg("data");
-    let mut broker = folder.start(&["--data", &data, "--set", "sys.interval=1"]);
+    let mut broker =
+        folder.start(&["--data", &data, "--set", "sys.interval=1", "--set", "sessions.max_complex_filters=4096"]);
     let lasting = connect(Version::V5, "reader").clean(false).session_expiry(600);
     let mut reader = Client::open(broker.addr(), &lasting);
     // Each of the 12 levels is a name or `+`: 4,096 filters that match one topic.

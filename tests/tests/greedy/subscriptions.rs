@@ -7,13 +7,16 @@ use primer_harness::{
 
 use crate::greedy::neighbour::Neighbour;
 
+/// Raises the per-user quota, so that one client can cause a very large fan-out.
+pub(crate) const MANY_FILTERS: [&str; 2] = ["--set", "sessions.max_complex_filters=10000"];
+
 /// Publishes that arrived in one read were processed without a break: with many share groups the broker served no other
 /// client for minutes. The same happened when the messages of a lost member went to the other members, because every
 /// group was searched for each message.
 #[test]
 #[ignore = "slow"]
 fn publishes_to_many_groups_keep_nobody_waiting() {
-    let broker = Broker::start();
+    let broker = Broker::with_args(&MANY_FILTERS);
     let mut members = ["one", "other"].map(|name| Client::v311(broker.addr(), name));
     join_groups(&mut members);
     let neighbour = Neighbour::of(&broker);
@@ -32,7 +35,7 @@ fn publishes_to_many_groups_keep_nobody_waiting() {
 #[test]
 #[ignore = "slow"]
 fn delayed_messages_to_many_groups_keep_nobody_waiting() {
-    let broker = Broker::start();
+    let broker = Broker::with_args(&MANY_FILTERS);
     let mut members = [Client::v311(broker.addr(), "member")];
     join_groups(&mut members);
     let neighbour = Neighbour::of(&broker);

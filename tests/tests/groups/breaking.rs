@@ -348,7 +348,7 @@ fn what_fails_waits_as_the_definition_says() {
 /// With the memory spent, publishers are refused and consumers continue. After a purge there is room again.
 #[test]
 fn spent_memory_refuses_and_recovers() {
-    let broker = Broker::with_args(&["--memory-limit", "8M"]);
+    let broker = Broker::with_args(&["--memory-limit", "16M"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let payload = vec![b'x'; 100_000];
     let mut taken = 0;

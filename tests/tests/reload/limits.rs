@@ -160,19 +160,19 @@ fn a_full_disk_evicts_nothing_once_the_policy_is_to_reject() {
 #[test]
 fn the_memory_limit_rises_and_does_not_fall_below_what_is_in_use() {
     let config = |limit: &str| format!("[node]\nmemory_limit = '{limit}'\n[sessions]\noverflow = 'reject'\n");
-    let mut site = Site::start(&config("4M"));
+    let mut site = Site::start(&config("8M"));
     leave_session(&site);
     let mut publisher = site.client("publisher");
     let mut fill = |count: usize| (0..count).take_while(|_| publisher.publish("t", vec![0; 50_000], 1) == 0).count();
     let first = fill(200);
     assert!(first < 200);
     // This address has its share of the memory, so the command could not connect.
-    site.write("primer.toml", &config("64M"));
+    site.write("primer.toml", &config("128M"));
     site.broker.hang_up_and_wait("reloaded configuration");
     assert_eq!(fill(200), 200);
-    site.try_reload(&config("4M")).printed(1, &["keeping current limits", "could cause message loss"]);
+    site.try_reload(&config("8M")).printed(1, &["keeping current limits", "could cause message loss"]);
     assert_eq!(fill(10), 10);
-    site.reload(&config("32M"));
+    site.reload(&config("64M"));
     assert_eq!(resume(&site).recv_publishes(first + 210).len(), first + 210);
 }
 

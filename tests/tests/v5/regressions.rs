@@ -72,7 +72,7 @@ fn subscriptions_may_come_without_waiting_for_each_other() {
 /// Subscriptions were charged a small fixed amount, not the memory that they took: one client could take all memory.
 #[test]
 fn subscriptions_count_against_the_memory_limit() {
-    let broker = Broker::with_args(&["--memory-limit", "4M"]);
+    let broker = Broker::with_args(&["--memory-limit", "8M"]);
     let mut client = Client::v5(broker.addr(), "deep");
     let refused = (0..2000).any(|n| client.subscribe(&format!("{n}{}", "/x".repeat(150)), 0) == 0x97);
     assert!(refused, "2,000 filters of 151 levels fit into 4 MiB");
@@ -205,7 +205,7 @@ fn a_will_that_could_not_be_published_is_refused_at_connect() {
 #[test]
 fn sys_is_right_again_after_the_memory_was_spent() {
     let broker =
-        Broker::with_args(&["--memory-limit", "2M", "--set", "sys.interval=1", "--set", "sessions.overflow=reject"]);
+        Broker::with_args(&["--memory-limit", "4M", "--set", "sys.interval=1", "--set", "sessions.overflow=reject"]);
     let mut sleeper = durable(broker.addr(), "pressed");
     sleeper.subscribe("pressed", 1);
     sleeper.disconnect();

@@ -108,7 +108,7 @@ impl Hash {
         check_kind(kind)?;
         check_salt(salt)?;
         let len = if let Kind::Argon2id { .. } = kind { ARGON2_HASH_BYTES } else { SHA512_BYTES };
-        let hash = compute(kind, password, salt, len, &mut Scratch::default())?.into();
+        let hash = compute(kind, password, salt, len)?.into();
         Ok(Self { kind, salt: salt.into(), hash })
     }
 
@@ -151,13 +151,7 @@ impl Hash {
     /// Returns true if `password` is correct. The check takes the same time for wrong passwords.
     #[must_use]
     pub fn verify(&self, password: &[u8]) -> bool {
-        self.verify_in(password, &mut Scratch::default())
-    }
-
-    /// Like [`verify`](Self::verify), but reuses the memory of earlier checks.
-    #[must_use]
-    pub fn verify_in(&self, password: &[u8], scratch: &mut Scratch) -> bool {
-        let hash = compute(self.kind, password, &self.salt, self.hash.len(), scratch);
+        let hash = compute(self.kind, password, &self.salt, self.hash.len());
         hash.is_ok_and(|hash| hash.ct_eq(&self.hash).into())
     }
 
@@ -255,12 +249,7 @@ fn check_salt(salt: &[u8]) -> Result<(), HashError> {
     Ok(())
 }
 
-/// Reusable memory for Argon2. Freeing the memory after each check would not return it to the system, because
-/// allocators keep blocks of this size for each thread.
-#[derive(Debug, Default)]
-pub struct Scratch(Vec<Block>);
-
-fn compute(kind: Kind, password: &[u8], salt: &[u8], len: usize, scratch: &mut Scratch) -> Result<Vec<u8>, HashError> {
+fn compute(kind: Kind, password: &[u8], salt: &[u8], len: usize) -> Result<Vec<u8>, HashError> {
     let mut hash = vec![0; len];
     match kind {
         Kind::Sha512 => hash = Sha512::new().chain_update(password).chain_update(salt).finalize().to_vec(),
@@ -268,10 +257,7 @@ fn compute(kind: Kind, password: &[u8], salt: &[u8], len: usize, scratch: &mut S
         Kind::Argon2id { memory_kib, passes, lanes } => {
             let failed = |error: argon2::Error| HashError::Failed(error.to_string());
             let params = Params::new(memory_kib, passes, lanes, Some(len)).map_err(failed)?;
-            let Scratch(blocks) = scratch;
-            if blocks.len() < params.block_count() {
-                blocks.resize(params.block_count(), Block::default());
-            }
+            let blocks = vec![Block::default(); params.block_count()];
             let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
             argon2.hash_password_into_with_memory(password, salt, &mut hash, blocks).map_err(failed)?;
         }

@@ -16,7 +16,7 @@ use std::{
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use primer::{Node, Table, internal::frontend::SteadyTime};
-use primer_access::{Grant, Hash, Kind, Scratch, limits::ARGON2_SALT_BYTES};
+use primer_access::{Grant, Hash, Kind, limits::ARGON2_SALT_BYTES};
 use ring::{
     digest, hmac,
     rand::{self, SystemRandom},
@@ -133,7 +133,6 @@ impl HookMemory {
 struct Keeper {
     node: Node,
     keep_ms: u64,
-    scratch: Scratch,
     /// Fast MAC of a password that matches a hash, by hash. Saves Argon2 at each reconnect, and is never stored.
     proofs: HashMap<String, hmac::Tag>,
     proof_key: hmac::Key,
@@ -145,7 +144,6 @@ impl Keeper {
         Some(Self {
             node: node.clone(),
             keep_ms: 0,
-            scratch: Scratch::default(),
             proofs: HashMap::new(),
             proof_key: hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new()).ok()?,
             purged_at: None,
@@ -204,7 +202,7 @@ impl Keeper {
         if let Some(proof) = self.proofs.get(hash) {
             return hmac::verify(&self.proof_key, password.as_bytes(), proof.as_ref()).is_ok();
         }
-        let is_right = Hash::parse(hash).is_ok_and(|hash| hash.verify_in(password.as_bytes(), &mut self.scratch));
+        let is_right = Hash::parse(hash).is_ok_and(|hash| hash.verify(password.as_bytes()));
         if is_right {
             self.note_proof(hash, password);
         }

@@ -2,33 +2,85 @@
 
 use std::{fmt, sync::Arc};
 
+use primer::Node;
+use primer_access::fingerprint;
+
 /// Password, certificate, token or key that somebody has presented, as a check that can be repeated.
 ///
 /// Each connection and each session of the dashboard keeps its credential, and ends once the check fails. The default
-/// value always holds. Credentials are not stored, and play no part in the comparison of identities.
+/// value always holds. The check cannot be stored, so stored wills and delayed messages keep the credential's
+/// [`SecretRef`] instead. Credentials play no part in the comparison of identities.
 #[derive(Clone, Default)]
-pub struct Credential(Option<Arc<dyn Fn() -> bool + Send + Sync>>);
+pub struct Credential(Option<Arc<Check<dyn Fn() -> bool + Send + Sync>>>);
+
+struct Check<F: ?Sized> {
+    secret: Option<Box<SecretRef>>,
+    holds: F,
+}
+
+/// Identifies one version of a password or API key in a replicated table. Any node can check it, even after a restart.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct SecretRef {
+    #[prost(string, tag = "1")]
+    table: String,
+    #[prost(string, tag = "2")]
+    key: String,
+    /// Truncated digest of the entry, which is itself a hash of the secret.
+    #[prost(string, tag = "3")]
+    version: String,
+}
+
+impl SecretRef {
+    /// Refers to the entry `key` of `table`, for as long as it has this value.
+    #[must_use]
+    pub fn new(table: &str, key: &str, value: &[u8]) -> Self {
+        Self { table: table.to_owned(), key: key.to_owned(), version: version_of(value) }
+    }
+
+    /// Returns false if the entry has been deleted or replaced.
+    pub(crate) fn is_current(&self, node: &Node) -> bool {
+        let value = node.backend().find_table(&self.table).and_then(|table| table.get(&self.key));
+        value.is_some_and(|value| version_of(&value) == self.version)
+    }
+}
+
+fn version_of(value: &[u8]) -> String {
+    const VERSION_CHARS: usize = 8;
+    fingerprint(value).chars().take(VERSION_CHARS).collect()
+}
 
 impl Credential {
     /// Creates a credential. `holds` is called under the lock of a session, so it must not wait.
     pub fn new(holds: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(holds)))
+        Self::with_secret(None, holds)
     }
 
-    /// Returns a credential that ends with either of two.
+    /// Like [`new`](Self::new), and records the secret that the credential depends on.
+    pub fn with_secret(secret: Option<SecretRef>, holds: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(Check { secret: secret.map(Box::new), holds })))
+    }
+
+    /// Returns a credential that ends with either of two. If both have a secret, it records the first.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         match (&self.0, &other.0) {
             (None, _) => other,
             (_, None) => self,
-            _ => Self::new(move || self.holds() && other.holds()),
+            _ => {
+                let secret = self.secret().or_else(|| other.secret()).cloned();
+                Self::with_secret(secret, move || self.holds() && other.holds())
+            }
         }
     }
 
     /// Returns false once the credential is removed, changed or revoked.
     #[must_use]
     pub fn holds(&self) -> bool {
-        self.0.as_ref().is_none_or(|holds| holds())
+        self.0.as_ref().is_none_or(|check| (check.holds)())
+    }
+
+    pub(crate) fn secret(&self) -> Option<&SecretRef> {
+        self.0.as_ref()?.secret.as_deref()
     }
 }
 

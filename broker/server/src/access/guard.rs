@@ -18,7 +18,7 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use primer::{Node, Table};
-use primer_access::{Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading, Scratch};
+use primer_access::{Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading};
 use primer_core::address::{Address, rule_topic};
 use primer_diagnostic::Hint;
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
@@ -156,8 +156,6 @@ pub struct Guard(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     present: RwLock<Arc<Present>>,
-    /// Reusable memory for password checks, one entry per simultaneous check.
-    scratches: Mutex<Vec<Scratch>>,
     /// True if any file has rules. Read for each burst of publishes, so that no lock is taken without rules.
     has_rules: AtomicBool,
     /// [`Table::foreign_changes`] when the accounts were read. The lock is held while `present` is replaced.
@@ -183,7 +181,7 @@ impl Guard {
         let present = Present::read(options)?;
         let has_rules = AtomicBool::new(present.all().any(Realm::has_rules));
         let present = RwLock::new(Arc::new(present));
-        Ok(Self(Arc::new(Shared { present, scratches: Mutex::default(), has_rules, accounts_read_at: Mutex::new(0) })))
+        Ok(Self(Arc::new(Shared { present, has_rules, accounts_read_at: Mutex::new(0) })))
     }
 
     /// Reads the files again. All changes take effect together, or none. Call
@@ -242,13 +240,6 @@ impl Guard {
         let mut held = self.0.present.write();
         self.0.has_rules.store(present.all().any(Realm::has_rules), Ordering::Release);
         *held = Arc::new(present);
-    }
-
-    fn is_right(&self, realm: &Realm, client_id: &str, username: &str, password: &[u8]) -> bool {
-        let mut scratch = self.0.scratches.lock().pop().unwrap_or_default();
-        let is_right = realm.is_right(username, password, &mut scratch);
-        self.0.scratches.lock().push(scratch);
-        is_right && realm.admits(username, client_id)
     }
 
     fn now(&self) -> Arc<Present> {
@@ -317,6 +308,11 @@ impl Guard {
         self.now().trusts_loopback()
     }
 
+    /// Returns true if there is a user, or an authority that can verify a login.
+    pub(crate) fn can_authenticate(&self) -> bool {
+        self.now().can_authenticate()
+    }
+
     pub(crate) fn admits_anonymous(&self) -> bool {
         self.now().allows_anonymous(None, None)
     }
@@ -366,8 +362,11 @@ impl Present {
 
     /// Returns true for a broker that has no way to tell its operator from the other programs of its machine.
     fn trusts_loopback(&self) -> bool {
-        let has_logins = self.all().any(|realm| realm.has_users() || !realm.authorities.is_empty());
-        !has_logins && self.allows_anonymous(None, None) && !self.options.has_operators_socket
+        !self.can_authenticate() && self.allows_anonymous(None, None) && !self.options.has_operators_socket
+    }
+
+    fn can_authenticate(&self) -> bool {
+        self.all().any(|realm| realm.has_users() || !realm.authorities.is_empty())
     }
 
     /// Returns true if a client may give commands while no rules restrict it.
@@ -391,7 +390,7 @@ impl Authenticator for Guard {
         match attempt.username {
             Some(_) if attempt.is_certified => Ok(Verification::Proven),
             Some(username) if realm.checks_name(username) => match attempt.password {
-                Some(password) if self.is_right(realm, attempt.client_id, username, password) => {
+                Some(password) if realm.is_right(username, password) && realm.admits(username, attempt.client_id) => {
                     Ok(Verification::Proven)
                 }
                 _ => Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD),
@@ -420,8 +419,9 @@ impl Authenticator for Guard {
         if let Some(name) = username
             && let Some(version) = realm.password_version(name)
         {
+            let secret = realm.account_secret(name);
             let name: Box<str> = name.into();
-            return Credential::new(move || {
+            return Credential::with_secret(secret, move || {
                 guard.now().realm(&listener).password_version(&name).as_ref() == Some(&version)
             });
         }

@@ -20,9 +20,12 @@ use tracing::{Span, field::Empty};
 pub(crate) use self::guard::{Fingerprints, Realm};
 pub use self::{
     authority::{AuthDecision, Authority, Denial, PendingDecision},
-    credential::Credential,
+    credential::{Credential, SecretRef},
     guard::{AccessError, AccessFiles, AccessOptions, Guard, Loaded},
 };
+
+/// Name of the replicated table with the users and ACL rules.
+pub(crate) const ACCOUNTS_TABLE: &str = "access";
 use crate::limits::cut;
 pub use primer_access::{Grant, Issuer, Reading};
 pub use primer_core::scope::Scope;

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Name of the table with the accounts.
-pub const TABLE: &str = "access";
+pub const TABLE: &str = crate::access::ACCOUNTS_TABLE;
 
 /// Name of the table with the keys of the REST API.
 pub const KEYS_TABLE: &str = "api_keys";

@@ -1,22 +1,27 @@
 //! Handler of the [commands](crate::commands::cluster) about the cluster.
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use primer::internal::{
     cluster::{Cluster, NodeId, Peer, Presence, blocked_pairs},
     frontend::{CommandError, Empty, Router, stored},
     tls,
 };
-use primer_core::queue::name::OUTBOX;
+use primer_core::{humanize::span, queue::name::OUTBOX};
 use primer_diagnostic::{Context, Diagnostic};
 
 use crate::{
     accounts,
     cluster::{Invitation, Secret, calls, heal_reports, leaving},
     commands::cluster::{
-        BlockedLink, Create, Drain, Forget, Forgotten, GetStatus, Heals, Invited, Join, Joined, Leave, Left, ListHeals,
-        Member, Members, Promote, Readiness, Readmit, Readmitted, Ready, Resume, Rotate, Rotated, Uncopied,
+        BlockedLink, Create, Drain, Forget, Forgotten, GetSecret, GetStatus, Heals, Invited, Join, Joined, Leave, Left,
+        ListHeals, Member, Members, Promote, Readiness, Readmit, Readmitted, Ready, Resume, Rotate, Rotated,
+        StaticSecret, Uncopied,
     },
+    limits::{INVITATION_TTL_MS, INVITATION_TTL_MS_MAX},
     restore_hold,
     session::{
         hub::{Hub, Plane},
@@ -59,6 +64,7 @@ pub(crate) fn router(hub: Weak<Hub>) -> Router<Arc<Hub>> {
     Router::new(move || hub.upgrade())
         .on(status)
         .on(create)
+        .on(secret)
         .on(join)
         .on(rotate)
         .on(leave)
@@ -146,28 +152,41 @@ fn has_messages(plane: &Plane, registry: &Registry) -> bool {
         || registry.all().iter().any(|session| !session.lock().active.queue.is_empty())
 }
 
-async fn create(hub: Arc<Hub>, _: Create) -> Result<Invited, CommandError> {
+async fn create(hub: Arc<Hub>, Create { ttl_ms }: Create) -> Result<Invited, CommandError> {
+    let ttl_ms = ttl_ms.unwrap_or(INVITATION_TTL_MS);
+    if ttl_ms > INVITATION_TTL_MS_MAX {
+        let message =
+            format!("invitation lifetime must be at most {}, got {}", span(INVITATION_TTL_MS_MAX), span(ttl_ms));
+        return Err(CommandError::invalid(message).with_hint("for automated deployments, use `primer cluster secret`"));
+    }
     if hub.plane.node.cluster().is_none() {
         if crate::cluster::invitation(&hub.settings, &hub.plane).is_some() {
             return Err(not_rejoined().into());
         }
         crate::cluster::join_now(&hub, &Invitation { secret: new_secret()?, seeds: Vec::new() }).await?;
     }
-    invite(&hub.settings, &hub.plane)
+    let Invitation { secret, seeds } = static_invitation(&hub.settings, &hub.plane)?;
+    let token = hub.invitations.issue(&hub.plane.node, secret, Duration::from_millis(ttl_ms));
+    let join = Invitation { secret: token.context("failed to create invitation")?, seeds }.to_string();
+    Ok(Invited { join, ttl_ms, is_kept: crate::cluster::is_kept(&hub.settings, &hub.plane) })
+}
+
+async fn secret(hub: Arc<Hub>, _: GetSecret) -> Result<StaticSecret, CommandError> {
+    cluster(&hub.plane)?;
+    Ok(StaticSecret { join: static_invitation(&hub.settings, &hub.plane)?.to_string() })
 }
 
 fn new_secret() -> Result<Secret, Diagnostic> {
     Secret::generate().map_err(|_| "failed to get random bytes from the operating system".into())
 }
 
-/// Returns the line that starts another node.
-fn invite(settings: &Settings, plane: &Plane) -> Result<Invited, CommandError> {
+/// Returns the current cluster secret with this node's address.
+fn static_invitation(settings: &Settings, plane: &Plane) -> Result<Invitation, Diagnostic> {
     let secret = tls::newest_secret(
         &plane.node,
         &crate::cluster::invitation(settings, plane).ok_or_else(not_in_cluster)?.secret,
     );
-    let invitation = Invitation { secret, seeds: vec![crate::cluster::own_address(settings)] };
-    Ok(Invited { join: invitation.to_string(), is_kept: crate::cluster::is_kept(settings, plane) })
+    Ok(Invitation { secret, seeds: vec![crate::cluster::own_address(settings)] })
 }
 
 async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
@@ -212,7 +231,7 @@ async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {
     }
     stored(node).await?;
     let absent = cluster.peers().iter().filter(|peer| !peer.is_steady()).map(name_of).collect();
-    Ok(Rotated { invited: invite(&hub.settings, &hub.plane)?, absent })
+    Ok(Rotated { absent })
 }
 
 fn name_of(peer: &Peer) -> String {

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::cpu_permits::{NewestFirst, Permit};
-use crate::limits::PASSWORD_CHECKS_MAX;
+use crate::limits::{BUDGET_BYTES_PER_PASSWORD_CHECK, PASSWORD_CHECKS_MAX};
 
 /// Rate limiter for password checks.
 #[derive(Debug)]
@@ -33,6 +33,8 @@ pub(crate) struct LoginThrottle {
     /// Permits for checks of passwords that were correct before. `unknown` has those for other passwords.
     known: Arc<NewestFirst>,
     unknown: Arc<NewestFirst>,
+    /// Limits both kinds of check together, because each check allocates several MiB.
+    memory: Arc<Semaphore>,
     guesses: Mutex<Guesses>,
     told_at_s: AtomicU64,
     /// Semaphore of each lane that has waiting attempts.
@@ -51,20 +53,20 @@ pub(crate) struct LoginAttempt<'h> {
     permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Default for LoginThrottle {
-    fn default() -> Self {
+impl LoginThrottle {
+    /// Creates a throttle for a node whose memory budget is `budget_bytes`.
+    pub(crate) fn new(budget_bytes: usize) -> Self {
         let checks = || NewestFirst::new(PASSWORD_CHECKS_MAX);
         Self {
             known: checks(),
             unknown: checks(),
+            memory: Arc::new(Semaphore::new((budget_bytes / BUDGET_BYTES_PER_PASSWORD_CHECK).max(1))),
             guesses: Mutex::default(),
             gates: Mutex::default(),
             told_at_s: u64::MAX.into(),
         }
     }
-}
 
-impl LoginThrottle {
     /// Waits until the password may be checked. The caller limits the time.
     pub(crate) async fn wait<'h>(&'h self, clock: &'h Clock, ip: IpAddr, guess: Guess) -> LoginAttempt<'h> {
         let lane = self.guesses.lock().begin(ip, guess, clock.now_ms());
@@ -107,10 +109,12 @@ impl LoginThrottle {
 }
 
 impl LoginAttempt<'_> {
-    /// Waits for a CPU core to check the password. The caller limits the time.
-    pub(crate) async fn core(&self) -> Permit {
-        let turns = self.throttle;
-        if self.lane.is_known() { turns.known.permit(self.ip).await } else { turns.unknown.permit(self.ip).await }
+    /// Waits for a CPU core and the memory to check the password. The caller limits the time.
+    pub(crate) async fn core(&self) -> (Permit, Option<OwnedSemaphorePermit>) {
+        let throttle = self.throttle;
+        let cores = if self.lane.is_known() { &throttle.known } else { &throttle.unknown };
+        let core = cores.permit(self.ip).await;
+        (core, Arc::clone(&throttle.memory).acquire_owned().await.ok())
     }
 
     /// Records a correct password.

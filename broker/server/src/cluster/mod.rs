@@ -65,13 +65,15 @@ pub fn is_membership_table(name: &str) -> bool {
     name.strip_prefix(OWN_TABLE).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
-/// Returns the invitation from the options, or from an earlier command.
+/// Returns the invitation from the options, or from an earlier command. A token that this node has redeemed is replaced
+/// with the cluster secret.
 pub(crate) fn invitation(settings: &Settings, plane: &Plane) -> Option<Invitation> {
     let options = &settings.options().cluster;
     if let Some(secret) = &options.secret {
         let seeds =
             if options.node.seeds.is_empty() { vec![own_address(settings)] } else { options.node.seeds.clone() };
-        return Some(Invitation { secret: secret.clone(), seeds });
+        let secret = tls::resolve_secret(&plane.node, secret).unwrap_or_else(|| secret.clone());
+        return Some(Invitation { secret, seeds });
     }
     let saved = plane.node.table(OWN_TABLE).get(INVITATION)?;
     std::str::from_utf8(&saved).ok()?.parse().ok()
@@ -124,6 +126,24 @@ pub(crate) fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder))
     });
 }
 
+/// Redeems the token in the options, unless an earlier start has done so. Blocks until the inviting node answers.
+pub(crate) fn redeem_configured(hub: &Hub) -> Result<(), Diagnostic> {
+    let node = &hub.plane.node;
+    let Some(invitation) = invitation(&hub.settings, &hub.plane) else { return Ok(()) };
+    if restore_hold::holds_cluster(node) || tls::resolve_secret(node, &invitation.secret).is_some() {
+        return Ok(());
+    }
+    // Startup is synchronous and may be running on the only thread of the caller's runtime.
+    let redeem = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.context("failed to start async runtime")?;
+        let redeemed = runtime.block_on(tls::redeem(node, &invitation));
+        runtime.shutdown_background(); // a DNS lookup cannot be cancelled
+        redeemed.map(drop)
+    };
+    std::thread::scope(|scope| scope.spawn(redeem).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 /// Prepares the node for its cluster, before the first subscription.
 /// [`Backend::run_cluster`](primer::internal::frontend::Backend::run_cluster) connects to the other nodes.
 pub(crate) fn join(hub: &Hub) -> io::Result<()> {
@@ -159,18 +179,16 @@ pub(crate) fn start(hub: &Arc<Hub>) {
 
 fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
     let weak = hub.me().as_ref().map(Arc::downgrade).unwrap_or_default();
-    let audit = move |node, from, is_proven| {
+    let audit = move |node, from, is_accepted, what: &str| {
         let Some(hub) = weak.upgrade() else { return };
-        if is_proven {
-            hub.diagnostics.audit_node(AuditKind::SignIn, node, from, "joined the cluster with a valid secret");
-        } else {
-            hub.diagnostics.audit_node(AuditKind::Refusal, node, from, "failed to authenticate: wrong cluster secret");
-        }
+        let kind = if is_accepted { AuditKind::SignIn } else { AuditKind::Refusal };
+        hub.diagnostics.audit_node(kind, node, from, what);
     };
     TlsTransport::listen(
         &hub.plane.node,
         hub.settings.options().cluster.bind,
         invitation.secret.clone(),
+        Arc::clone(&hub.invitations),
         Box::new(audit),
     )
 }
@@ -200,7 +218,7 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
 /// Joins a cluster while clients are connected, and remembers it for the next start. Without seeds, the cluster begins
 /// with this node. If no seed answers, nothing has changed.
 pub(crate) async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), Diagnostic> {
-    let transport = listen_now(hub, invitation)?;
+    let (invitation, transport) = listen_now(hub, invitation).await?;
     let table = hub.plane.node.table(OWN_TABLE);
     let mut known = invitation.clone();
     if invitation.seeds.is_empty() {
@@ -215,24 +233,27 @@ pub(crate) async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<
 
 /// Joins the cluster that a restored broker has stayed away from. Its other nodes need not be running.
 pub(crate) async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), Diagnostic> {
-    let transport = listen_now(hub, invitation)?;
+    let (invitation, transport) = listen_now(hub, invitation).await?;
     if let Some(why) = transport.find_refusal(&invitation.seeds).await {
-        let hint = "get the current secret with `primer cluster invite` on another node; \
+        let hint = "get the current secret with `primer cluster secret` on another node; \
                     if the configuration contains the old one, update it and restart the broker";
         return Err(why.with_hint(hint));
     }
-    run_now(hub, invitation, transport).await
+    run_now(hub, &invitation, transport).await
 }
 
-fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<TlsTransport, Diagnostic> {
-    match hub.plane.node.cluster() {
-        Some(_) => Err(Diagnostic::new("broker is already a member of a cluster").with_hint(
+/// Redeems the invitation if necessary, and opens the cluster port. The returned invitation has the cluster secret.
+async fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<(Invitation, TlsTransport), Diagnostic> {
+    if hub.plane.node.cluster().is_some() {
+        return Err(Diagnostic::new("broker is already a member of a cluster").with_hint(
             "run `primer cluster leave` first; unless this is the only node, restart it with an empty data directory",
-        )),
-        None => listen(hub, invitation)
-            .with_context(|| format!("failed to bind cluster listener to {}", hub.settings.options().cluster.bind))
-            .hint("check the `cluster.bind` setting"),
+        ));
     }
+    let invitation = tls::redeem(&hub.plane.node, invitation).await?;
+    let transport = listen(hub, &invitation)
+        .with_context(|| format!("failed to bind cluster listener to {}", hub.settings.options().cluster.bind))
+        .hint("check the `cluster.bind` setting")?;
+    Ok((invitation, transport))
 }
 
 async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTransport) -> Result<(), Diagnostic> {

@@ -12,6 +12,7 @@ primer::internal::commands! {
     handler "cluster";
     Reads "status": GetStatus => Members;
     Changes "create": Create => Invited;
+    Changes "secret": GetSecret => StaticSecret;
     Changes "join": Join => Joined;
     Changes "rotate": Rotate => Rotated;
     Changes "leave": Leave => Left;
@@ -27,8 +28,10 @@ primer::internal::commands! {
 primer::internal::requests! {
     /// Lists all nodes as seen from this node.
     GetStatus {}
-    /// Creates a cluster, or returns the invitation of the existing one.
-    Create {}
+    /// Creates a cluster if needed, and issues a single-use invitation, valid for `ttl_ms` (default: 15 minutes).
+    Create { ttl_ms: Option<u64> }
+    /// Returns the permanent cluster secret. Like a change, this requires write permission and is audited.
+    GetSecret {}
     /// Rotates the cluster secret on all nodes.
     Rotate {}
     /// Drains this node, removes it from the cluster, and stops it.
@@ -143,10 +146,19 @@ pub struct BlockedLink {
 /// Invitation to a cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Invited {
-    /// `SECRET@HOST`, which starts another node.
+    /// `TOKEN@HOST`, which lets one node join.
     pub join: String,
+    /// Time until the invitation expires.
+    pub ttl_ms: u64,
     /// True if this broker remembers the cluster after a restart.
     pub is_kept: bool,
+}
+
+/// Permanent secret of a cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StaticSecret {
+    /// `SECRET@HOST`, which lets any number of nodes join until the secret is rotated.
+    pub join: String,
 }
 
 /// Cluster that the broker joins.
@@ -156,12 +168,9 @@ pub struct Joined {
     pub seeds: Vec<String>,
 }
 
-/// New secret.
+/// Result of a secret rotation.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Rotated {
-    /// Invitation with the secret.
-    #[serde(flatten)]
-    pub invited: Invited,
     /// Nodes that accept the old secret until they reach another member.
     pub absent: Vec<String>,
 }

@@ -16,7 +16,7 @@ use primer_core::{
 };
 use tokio::time::Sleep;
 
-use super::input::InputCharges;
+use super::{input::InputCharges, memory::MemoryWait};
 use crate::{
     auth::scram::Exchange,
     limits::LAST_BYTES_MAX,
@@ -56,6 +56,9 @@ pub(super) struct Activity {
     pub(super) last_wait: Option<Pin<Box<Sleep>>>,
     /// Charges for `pending`; `None` as long as each read has ended with a whole packet.
     pub(super) charges: Option<Box<InputCharges>>,
+    pub(super) memory_wait: Option<Box<MemoryWait>>,
+    /// True if the last messages for the store need no commit, because of QoS 0 or background sync.
+    pub(super) is_unthrottled: bool,
 }
 
 impl Activity {
@@ -135,9 +138,11 @@ impl Activity {
             last_bytes,
             last_wait,
             charges,
+            memory_wait,
+            is_unthrottled: _,
         } = self;
         let is_charged = charges.as_ref().is_some_and(|charges| charges.node.bytes() > 0);
-        let has_input = !pending.is_empty() || *has_rest || is_charged;
+        let has_input = !pending.is_empty() || *has_rest || is_charged || memory_wait.is_some();
         let is_gated = gate.as_ref().is_some_and(|gate| !gate.is_complete());
         let has_output = !writing.is_empty() || is_gated || *is_unflushed || *is_blocked;
         let owes_answers = !acks.is_empty() || !awaiting.is_empty() || unconfirmed.is_some() || exchange.is_some();

@@ -3,6 +3,7 @@
 use std::{
     io,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -17,11 +18,15 @@ use crate::{
 /// Packet type of PUBLISH, in the upper half of a packet's first byte.
 const PUBLISH: u8 = 3;
 
-/// Charges for the start of a packet, on the budgets of the node and of the client's tenant.
+/// Charges for input, on the budgets of the node and of the client's tenant.
 #[derive(Debug, Default)]
 pub(super) struct InputCharges {
     pub(super) node: Charge,
     pub(super) tenant: TenantAccount,
+    /// Length of the last large packet, until the store and the other nodes have accepted it.
+    pub(super) unacknowledged: usize,
+    /// Keeps the last large packet in the hub's `recent_packets` while it is in transit.
+    pub(super) recent: Option<Arc<usize>>,
 }
 
 /// Returns true for short input that starts with a publish. If several connections become readable together, the

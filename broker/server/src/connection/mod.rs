@@ -6,9 +6,11 @@
 
 mod activity;
 pub(crate) mod admitted;
+mod durability;
 mod input;
 mod limiter;
 mod link_use;
+mod memory;
 mod publish_pattern;
 mod steps;
 pub(crate) mod task;
@@ -23,13 +25,8 @@ use std::{
 
 use primer::{
     drops::Reason,
-    internal::{
-        cluster::Confirmation,
-        frontend::NodeStorage,
-        storage::{CommitId, QueueId},
-    },
+    internal::{cluster::Confirmation, storage::QueueId},
 };
-use primer_core::{commit::Accepted, pending::Decided};
 use primer_mqtt::{
     ReasonCode, Violation,
     codec::{
@@ -57,8 +54,9 @@ use crate::{
     blocking,
     lifecycle::{end, events},
     limits::{
-        FILTERS_PER_TURN_MAX, LAST_WAIT, LINGER, LINGER_AT_STOP, NODES_TIMEOUT, PROVISION_BYTES_MAX, READ_BUFFER_BYTES,
-        READS_PER_TURN_MAX, STEPS_PER_CLOCK_READ, STORE_TIMEOUT, TURN_MS_MAX, WRITES_PER_FLUSH_MAX,
+        BACKED_UP_READ_BYTES, FILTERS_PER_TURN_MAX, LAST_WAIT, LINGER, LINGER_AT_STOP, NODES_TIMEOUT,
+        PROVISION_BYTES_MAX, READ_BUFFER_BYTES, READS_PER_TURN_MAX, STEPS_PER_CLOCK_READ, TURN_MS_MAX,
+        WRITES_PER_FLUSH_MAX,
     },
     loops::BrokerName,
     publish::{
@@ -164,12 +162,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.take_confirmed()?;
         }
         self.take_durable()?;
+        self.release_acknowledged();
         self.flush(cx);
         if !self.hear_out(cx)? {
             return Ok(());
         }
         let is_first_turn = self.was_asleep;
         let wants_more = self.read_some(cx)?;
+        self.release_acknowledged();
         self.check_silence(cx)?;
         let state = self.session.lock();
         let may_pull = !state.active.replays.is_empty() || state.consuming.is_some();
@@ -340,6 +340,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if self.activity.has_rest {
                 return Ok(true); // after the other connections
             }
+            if self.waits_for_store(cx) {
+                return Ok(false);
+            }
             match self.read_once(cx) {
                 Poll::Pending => return Ok(false),
                 Poll::Ready(done) => drop(done?),
@@ -358,11 +361,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.activity.pending.len() > READ_BUFFER_BYTES / 2 {
             return self.read_large(cx);
         }
+        let bytes_max = if self.is_store_backed_up() { BACKED_UP_READ_BYTES } else { READ_BUFFER_BYTES };
         SCRATCH.with_borrow_mut(|scratch| {
             let carried = self.activity.pending.len();
             let (head, free) = scratch.split_at_mut(carried);
             head.copy_from_slice(&self.activity.pending);
-            let mut free = ReadBuf::new(free);
+            let len = free.len().min(bytes_max);
+            let mut free = ReadBuf::new(&mut free[..len]);
             let n = match poll_read(&mut self.stream, cx, &mut free) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Err(ending)) => return Poll::Ready(Err(ending)),
@@ -383,35 +388,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         })
     }
 
-    /// Reads into memory of the connection, for a packet larger than the worker's buffer. The memory grows with the
-    /// received bytes.
-    fn read_large(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, Ending>> {
-        let carried = self.activity.pending.len();
-        // Grows by a quarter: doubling would charge memory that is not used here and is missing elsewhere.
-        let growth = READ_BUFFER_BYTES.max(carried / 4);
-        if self.activity.pending.capacity() < carried + READ_BUFFER_BYTES {
-            let charges = self.activity.charges.get_or_insert_default();
-            if carried > READ_BUFFER_BYTES && growth >= charges.tenant.room(&self.hub.plane.budget) {
-                let why = "not enough memory to receive packet".to_owned();
-                return Poll::Ready(Err(Ending::told(ReasonCode::QUOTA_EXCEEDED, Some(why))));
-            }
-            self.activity.pending.reserve_exact(growth);
-        }
-        self.activity.pending.resize(carried + READ_BUFFER_BYTES, 0);
-        let (_, free) = self.activity.pending.split_at_mut(carried);
-        let mut free = ReadBuf::new(free);
-        let n = match poll_read(&mut self.stream, cx, &mut free) {
-            Poll::Ready(Ok(n)) => n,
-            other => {
-                self.activity.pending.truncate(carried);
-                return other;
-            }
-        };
-        self.activity.pending.truncate(carried + n);
-        self.hub.stats.counters.totals.received_bytes.add(n as u64);
-        Poll::Ready(self.work_on_pending().map(|()| n))
-    }
-
     fn work_on_pending(&mut self) -> Result<(), Ending> {
         let bytes = std::mem::take(&mut self.activity.pending);
         let used = self.work(&bytes)?;
@@ -419,6 +395,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.activity.pending = bytes; // the packet keeps growing in place
             self.charge_pending();
         } else {
+            if bytes.len() > READ_BUFFER_BYTES {
+                self.activity.charges.get_or_insert_default().unacknowledged = bytes.len();
+            }
             self.carry(bytes.get(used..).unwrap_or_default());
         }
         Ok(())
@@ -431,16 +410,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.activity.pending = rest.to_vec();
             self.charge_pending();
         }
-    }
-
-    fn charge_pending(&mut self) {
-        let bytes = self.activity.pending.capacity();
-        let charges = self.activity.charges.get_or_insert_default();
-        charges.node.set(&self.hub.plane.budget, bytes);
-        if bytes > READ_BUFFER_BYTES && !charges.tenant.has_tenant() {
-            charges.tenant.join(&self.hub.tenants, &self.identity);
-        }
-        charges.tenant.set(bytes);
     }
 
     fn is_paused(&mut self, cx: &mut Context<'_>) -> bool {
@@ -521,117 +490,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         match (waits_for, self.hub.plane.storage()) {
             (Some(commit), Some(storage)) => storage.store().wake_when(commit, cx.waker()),
             _ => true,
-        }
-    }
-}
-
-/// Publishes and answers of a connection that are not durable yet.
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Submits the batch to the store. Acknowledgements that depend on the commit wait in `awaiting`.
-    fn submit(&mut self, batch: &mut Batch<'_>) {
-        if let Some((commit, acks)) = batch.submit(&self.hub)
-            && !acks.is_empty()
-        {
-            self.activity.awaiting.add(commit, acks);
-        }
-    }
-
-    /// Writes the acknowledgements of publishes whose commits have ended, and releases the packets held for
-    /// these commits.
-    fn take_durable(&mut self) -> Result<(), Ending> {
-        if self.activity.awaiting.is_empty() && self.queue.is_none() {
-            return Ok(());
-        }
-        let hub = Arc::clone(&self.hub);
-        let Some(storage) = hub.plane.storage() else { return Ok(()) };
-        let has_acks = self.count_durable(storage);
-        if has_acks {
-            self.note_answer();
-        } else if self.queue.is_none() {
-            return Ok(());
-        }
-        let mut guard = self.session.lock();
-        let state = &mut *guard;
-        let settled = if has_acks {
-            state.ensure_buffer();
-            pipeline::write_acks(&hub, &mut self.activity.acks, state)
-        } else {
-            Ok(())
-        };
-        let could_replay = retained_replay::can_advance(state);
-        let released = match &mut state.durable {
-            Some(durable) => durable.release(storage, &mut state.active.outbox),
-            None => Ok(()),
-        };
-        let can_resume_replay = !could_replay && retained_replay::can_advance(state);
-        drop(guard);
-        settled.map_err(|violation| self.violated(&violation))?;
-        released.map_err(|why| Ending::told(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))?;
-        if can_resume_replay {
-            self.replay_retained();
-        }
-        Ok(())
-    }
-
-    /// Records the time of answers from the store or from other nodes.
-    fn note_answer(&mut self) {
-        if let Some(pattern) = &mut self.pattern {
-            pattern.on_answer(self.hub.plane.clock.now_ms());
-        }
-    }
-
-    /// Applies the results of ended commits to the waiting acknowledgements. Returns true if there were any.
-    fn count_durable(&mut self, storage: &NodeStorage) -> bool {
-        let mut has_some = false;
-        while let Some(Decided { commit, value: acks, result }) = self.activity.awaiting.take_decided(storage) {
-            if result.is_err() {
-                self.hub.uncommitted.take_back_remembered(storage);
-            }
-            for ack in acks {
-                // One proof for each publish. The outcome of an ended commit never changes.
-                if let Some(answer) = Accepted::by(storage, commit) {
-                    self.activity.acks.answer(ack, answer);
-                    has_some = true;
-                }
-            }
-        }
-        has_some
-    }
-
-    /// Returns true if reading from the client must pause until the store has caught up.
-    fn is_ahead_of_the_store(&self) -> bool {
-        let plane = &self.hub.plane;
-        // An unwritten message takes memory in each of its destinations, which can be far more than its record takes.
-        let lacks_memory = || plane.budget.used() > plane.budget.limit() / 2;
-        !self.activity.awaiting.is_empty()
-            && (lacks_memory() || plane.storage().is_some_and(|storage| storage.store().is_congested()))
-    }
-
-    /// Returns the first commit that the connection or its session waits for.
-    fn waits_for(&self, state: &SessionState) -> Option<CommitId> {
-        if self.activity.awaiting.is_empty() && state.durable.is_none() {
-            return None;
-        }
-        let mine = self.activity.awaiting.first();
-        let of_session = state.durable.as_ref().and_then(|durable| durable.first_awaited());
-        mine.into_iter().chain(of_session).min()
-    }
-
-    /// Waits for the store's answer to the last publishes of an ending connection. The next connection then finds a
-    /// session without open publishes.
-    async fn await_store(&mut self) {
-        let hub = Arc::clone(&self.hub);
-        let (Some(commit), Some(storage)) = (self.activity.awaiting.last(), hub.plane.storage()) else { return };
-        // The connection ends even without the answer.
-        tokio::select! {
-            biased;
-            _ = timeout(STORE_TIMEOUT, storage.store().ended(commit)) => {}
-            () = storage.hung() => {}
-        }
-        if self.count_durable(storage) {
-            let mut guard = self.session.lock();
-            // The connection is ending, so that a refusal needs no DISCONNECT.
-            let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
         }
     }
 }
@@ -900,6 +758,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 break result;
             }
         };
+        if used > 0 {
+            self.end_wait();
+        }
         self.submit(&mut batch);
         self.activity.await_nodes(&mut batch);
         let topic_bytes = if batch.link_share.is_some() { tally.topic_bytes } else { 0 };

@@ -8,6 +8,7 @@ pub mod expiry;
 pub(crate) mod incidents;
 pub mod model;
 pub(crate) mod packets;
+mod sampled_alarm;
 pub(crate) mod topics;
 pub(crate) mod trace;
 
@@ -29,6 +30,7 @@ use self::{
     expiry::{ClientExpiries, Expiry},
     incidents::{CONNECT_REFUSED, Event, Incidents},
     model::{AuditEntry, AuditKind, Kind, cut},
+    sampled_alarm::SampledAlarm,
     topics::RecentTopics,
     trace::Watch,
 };
@@ -44,6 +46,7 @@ pub(crate) struct Diagnostics {
     pub(crate) audit: Audit,
     pub(crate) watch: Watch,
     pub(crate) topics: RecentTopics,
+    pub(crate) subscription_load: SampledAlarm,
     /// Expiries of the certificate files of each listener.
     pub(crate) certificates: Mutex<BTreeMap<String, Vec<Expiry>>>,
     pub(crate) client_certificates: Mutex<ClientExpiries>,
@@ -60,6 +63,7 @@ impl Diagnostics {
             audit: Audit::default(),
             watch: Watch::default(),
             topics: RecentTopics::default(),
+            subscription_load: SampledAlarm::default(),
             certificates: Mutex::default(),
             client_certificates: Mutex::default(),
             report: OnceLock::new(),

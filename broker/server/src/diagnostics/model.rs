@@ -511,7 +511,7 @@ impl Finding {
     pub fn subject(&self) -> (&str, Option<&str>) {
         let about = match &*self.name {
             "duplicate_client_id" | "flapping" | "reconnects" => self.client.as_deref(),
-            "rule_suspended" | "rule_failing" => self.rule.as_deref(),
+            "rule_suspended" | "rule_failing" | "rule_delayed" => self.rule.as_deref(),
             "rule_field" | "certificate" | "bridge_refused" | "clock" => Some(&*self.text),
             name if name.starts_with("node") || name.starts_with("log_") => Some(&*self.text),
             _ => self.queue.as_deref().or(self.bridge.as_deref()),

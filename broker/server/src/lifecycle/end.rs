@@ -107,7 +107,7 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
         }
         let queue = state.durable.as_ref().map(|durable| durable.queue);
         let ended = state.end(hub);
-        (queue, ended, state.subscriptions.take(), state.will.take(), state.will.take_queue())
+        (queue, ended, state.take_subscriptions(), state.will.take(), state.will.take_queue())
     };
     let rest = stored.and_then(|stored| share_handover::end(&hub.plane, &mut batch.draft, stored));
     unregister(hub, session, subscriptions);
@@ -147,7 +147,7 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
     }
     state.will.set(None);
     let (_, stored) = state.end(hub);
-    let subscriptions = state.subscriptions.take();
+    let subscriptions = state.take_subscriptions();
     drop(state);
     if let Some((mut stored, storage)) = stored.zip(hub.plane.storage()) {
         let mut draft = Draft::default();

@@ -327,7 +327,7 @@ impl SessionRequest<'_> {
         let state = &mut *guard;
         state.connections.begin(arrival.accepted, arrival.answered());
         let proof = commit_opening(state.is_established(), &state.active.queue);
-        state.memory.join(&hub.tenants, identity);
+        state.memory.join(&hub.tenants, identity, state.subscriptions.filters());
         let is_another = state.rights.set_reader(identity);
         state.attach(Arc::clone(identity), terms, will.cloned().map(Box::new));
         state.visit = Some(Visit::begin(hub.plane.clock.unix_ms(), terms));

@@ -4,18 +4,20 @@ use std::{sync::Arc, time::Duration};
 
 use primer_diagnostic::Diagnostic;
 use primer_dial::deflate::{ACCEPTANCE, Inflating};
+use primer_mqtt::ReasonCode;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::{Instant, sleep, timeout_at},
 };
 use tracing::Instrument;
 
-use super::{Acceptor, connect_packet::Refusal, handshake};
+use super::{Acceptor, admission::CONNECTION_LIMIT, connect_packet::Refusal, handshake, overflow::Ticket};
 use crate::{
-    access::connection_span,
+    access::{Guard, connection_span},
     connection::{Connection, admitted::Admitted, task::ConnectionTask},
     lifecycle::events,
     limits,
+    options::CertificateName,
     replication::event_order,
     session::{authorization, hub::Hub},
     transport::{
@@ -72,7 +74,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
 }
 
 /// Starts a connection. If the listener has a PROXY header, TLS or WebSocket, these layers come first.
-pub(crate) fn enter<S>(acceptor: &Arc<Acceptor>, stream: S, origin: Origin)
+pub(crate) fn enter<S>(acceptor: &Arc<Acceptor>, stream: S, mut origin: Origin)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -82,7 +84,7 @@ where
         return;
     }
     let deadline = Instant::now() + acceptor.hub.settings.options().connect_timeout; // for everything before the session
-    let Some(counted) = count(&acceptor.hub, &origin) else { return };
+    let Some(ticket) = count(acceptor, &mut origin) else { return };
     let acceptor = Arc::clone(acceptor);
     let heard = ActivityFlag::default();
     let stream = ActivityStream::new(stream, heard.clone());
@@ -93,41 +95,46 @@ where
                 biased;
                 entered = timeout_at(deadline, origin.pass(stream, &heard)) => entered,
                 () = acceptor.hub.shutdown.begun() => Ok(Err("broker is shutting down".into())),
+                () = ticket.evicted() => Ok(Err(CONNECTION_LIMIT.into())),
             }
         });
         match entering.await {
-            Ok(Ok((stream, origin))) => serve(acceptor, stream, origin, counted, deadline),
+            Ok(Ok((stream, origin))) => serve(acceptor, stream, origin, ticket, deadline),
             Ok(Err(why)) => events::turned_away(&acceptor.hub.stats, peer, heard.has(), &why),
             Err(_) => events::turned_away(&acceptor.hub.stats, peer, heard.has(), &"handshake timed out".into()),
         }
     });
 }
 
-/// Starts the task of a byte stream. At the connection limit, the stream is dropped unread.
-pub(crate) fn admit<S>(acceptor: &Arc<Acceptor>, stream: S, origin: Origin)
+/// Starts the task of a byte stream. A stream that gets no [`Ticket`] is dropped unread.
+pub(crate) fn admit<S>(acceptor: &Arc<Acceptor>, stream: S, mut origin: Origin)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    if let Some(counted) = count(&acceptor.hub, &origin) {
+    if let Some(ticket) = count(acceptor, &mut origin) {
         let deadline = Instant::now() + acceptor.hub.settings.options().connect_timeout;
-        serve(Arc::clone(acceptor), stream, origin, counted, deadline);
+        serve(Arc::clone(acceptor), stream, origin, ticket, deadline);
     }
 }
 
-/// Counts a connection. Returns `None` at the connection limit.
-pub(crate) fn count(hub: &Arc<Hub>, origin: &Origin) -> Option<Counted> {
+/// Counts a connection. At the connection limit, returns `None` unless the client may turn out to be an administrator.
+fn count(acceptor: &Acceptor, origin: &mut Origin) -> Option<Ticket> {
+    let hub = &acceptor.hub;
     hub.stats.counters.totals.accepted.add(1);
-    let counted = Counted::new(hub, origin);
-    if counted.is_none() {
-        hub.stats.counters.totals.shed.add(1); // the caller drops the stream, which closes it
+    if let Some(counted) = Counted::new(hub, origin) {
+        return Some(Ticket::WithinLimit(counted));
     }
-    counted
+    hub.stats.counters.totals.shed.add(1);
+    origin.is_over_limit = true;
+    let can_authenticate = hub.access.authenticator.guard().is_some_and(Guard::can_authenticate)
+        || origin.listener.options().certificate_name != CertificateName::Unused;
+    can_authenticate.then(|| acceptor.overflow.enter(origin.peer.ip()))?
 }
 
 /// Starts the task that serves a byte stream from its CONNECT to its end.
-fn serve<S: Stream + 'static>(acceptor: Arc<Acceptor>, stream: S, origin: Origin, counted: Counted, deadline: Instant) {
+fn serve<S: Stream + 'static>(acceptor: Arc<Acceptor>, stream: S, origin: Origin, ticket: Ticket, deadline: Instant) {
     let span = connection_span(origin.peer);
-    let opening = Box::pin(open(acceptor, stream, origin, counted, deadline).instrument(span));
+    let opening = Box::pin(open(acceptor, stream, origin, ticket, deadline).instrument(span));
     tokio::spawn(ConnectionTask::Opening(opening));
 }
 
@@ -136,7 +143,7 @@ async fn open<S: Stream + 'static>(
     acceptor: Arc<Acceptor>,
     mut stream: S,
     origin: Origin,
-    counted: Counted,
+    ticket: Ticket,
     deadline: Instant,
 ) -> Option<Connection<S>> {
     let hub = &acceptor.hub;
@@ -148,6 +155,7 @@ async fn open<S: Stream + 'static>(
     let has_spoken = tokio::select! {
         biased;
         read = timeout_at(deadline, origin.arrival.note_in(stream.read_buf(&mut first))) => matches!(read, Ok(Ok(1..))),
+        () = ticket.evicted() => false,
         () = hub.shutdown.begun() => return None,
     };
     if !has_spoken {
@@ -157,6 +165,7 @@ async fn open<S: Stream + 'static>(
     let shaken = tokio::select! {
         biased;
         shaken = timeout_at(deadline, handshake::shake(&acceptor, &mut stream, &origin, first)) => shaken,
+        () = ticket.evicted() => Ok(Err(Refusal::Refused(ReasonCode::SERVER_BUSY, CONNECTION_LIMIT.into()))),
         () = hub.shutdown.begun() => return None,
     };
     let admitted = match shaken {
@@ -172,6 +181,13 @@ async fn open<S: Stream + 'static>(
         Err(_) => {
             events::turned_away(&hub.stats, peer, true, &"timed out waiting for CONNECT to complete".into());
             return None;
+        }
+    };
+    let counted = match ticket {
+        Ticket::WithinLimit(counted) => counted,
+        Ticket::OverLimit(handshake) => {
+            drop(handshake);
+            Counted::reserved(hub, &origin)
         }
     };
     let Some(deposit) = admitted.offers_deflate.then(|| acceptor.reserve_decompressor()).flatten() else {

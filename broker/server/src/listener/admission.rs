@@ -14,6 +14,8 @@ use crate::{
     transport::origin::Origin,
 };
 
+pub(super) const CONNECTION_LIMIT: &str = "connection limit reached";
+
 /// Reason why a CONNECT is rejected.
 pub(super) struct Rejection {
     pub(super) reason: ReasonCode,
@@ -70,6 +72,9 @@ pub(super) fn judge(
     hub.access.devices.service().map_or(Ok(()), |service| service.admit(&mut identity))?;
     if !Will::admit(hub, &identity, &mut request.will) {
         return Err(Rejection::of_will(request.will.as_ref().map_or("", |will| will.topic())));
+    }
+    if origin.is_over_limit && !hub.reserve.admit_connection(hub, &identity) {
+        return Err(Rejection::new(ReasonCode::SERVER_BUSY, CONNECTION_LIMIT));
     }
     let identity = Arc::new(identity);
     check_memory(hub, &identity)?;

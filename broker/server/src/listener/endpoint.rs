@@ -157,7 +157,7 @@ impl Endpoint {
                     }
                 }
                 Err(error) if is_of_the_peer(&error) => {}
-                Err(_) if is_for_operators() && reserve.close_spare_file() => {}
+                Err(_) if is_for_operators() && reserve.close_spare_file(0) => {}
                 Err(error) => {
                     // No file descriptors or memory left. Existing connections continue, and new ones wait.
                     tracing::warn!(listener = self.listener().name(), %error, "failed to accept connection");

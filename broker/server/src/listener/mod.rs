@@ -8,6 +8,7 @@ pub(crate) mod bind;
 mod connect_packet;
 pub(crate) mod endpoint;
 pub(crate) mod handshake;
+mod overflow;
 pub mod readiness;
 pub(crate) mod set;
 
@@ -17,7 +18,7 @@ use parking_lot::Mutex;
 use primer::internal::frontend::{Budget, Deposit};
 use primer_dial::deflate::INFLATING_BYTES;
 
-use self::set::Listeners;
+use self::{overflow::Overflow, set::Listeners};
 use crate::{
     auth::login_throttle::LoginThrottle,
     lifecycle::arrival_order::Order,
@@ -38,12 +39,14 @@ pub(crate) struct Acceptor {
     /// Memory used by the decompressors of all connections.
     decompressors: Arc<Budget>,
     pub(crate) login_throttle: LoginThrottle,
+    overflow: Overflow,
 }
 
 impl Acceptor {
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
         let accept_rate = Mutex::new(Bucket::new(hub.settings.options().connection_rate_max));
         let strangers = Budget::new(hub.plane.budget.limit() / STRANGERS_SHARE);
+        let login_throttle = LoginThrottle::new(hub.plane.budget.limit());
         Self {
             hub,
             listeners: Listeners::default(),
@@ -51,7 +54,8 @@ impl Acceptor {
             accept_rate,
             strangers,
             decompressors: Arc::new(Budget::new(usize::MAX)),
-            login_throttle: LoginThrottle::default(),
+            login_throttle,
+            overflow: Overflow::default(),
         }
     }
 

@@ -14,7 +14,7 @@ use primer_core::topic;
 /// Options of a broker in a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
-    /// Secret that all nodes of the cluster share; `None` for a broker that is alone until an operator changes that.
+    /// Secret that all nodes of the cluster share, or the token of an invitation; `None` for a standalone broker.
     pub secret: Option<Secret>,
     /// True if the broker remembers the cluster for later starts, which may come without a secret.
     pub is_remembered: bool,

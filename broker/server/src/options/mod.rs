@@ -23,6 +23,10 @@ pub use primer_core::address::Dialect;
 
 pub use self::quota::{Quota, QuotaScope};
 
+/// Bytes of memory that the process needs for each byte of its budget, [`NodeOptions::memory_bytes_max`]. The rest is
+/// for the store's caches, messages in transit, password checks, threads and heap fragmentation.
+pub const MEMORY_PER_BUDGET_BYTE: usize = 2;
+
 /// Delivery of messages that match several subscriptions of one client (MQTT 5.0, 3.3.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overlap {
@@ -112,6 +116,8 @@ pub struct Options {
     pub outbox_bytes_max: usize,
     /// True if a consumer that is too slow is disconnected (0x97). If false, it only loses QoS 0 messages.
     pub disconnect_slow_consumers: bool,
+    /// Maximum number of topic filters per user that are shared or have more than three `+` levels.
+    pub complex_filters_max: usize,
     /// Limits of each session's queue.
     pub queue: Bounds,
     /// True if messages that do not fit into a session's queue become dead letters in `$dead/sessions`.
@@ -152,6 +158,7 @@ impl Default for Options {
             publish_quotas: Vec::new(),
             outbox_bytes_max: 16 * 1024 * 1024,
             disconnect_slow_consumers: false,
+            complex_filters_max: 1_000,
             queue: Bounds::UNLIMITED,
             overflow_to_dead_letters: false,
             queue_qos0: false,

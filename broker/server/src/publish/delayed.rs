@@ -19,6 +19,7 @@ use super::{
     pipeline::{self, Via},
 };
 use crate::{
+    accounts::new_node,
     publication::Publication,
     schema,
     session::hub::{Hub, Plane},
@@ -68,7 +69,9 @@ async fn serve(hub: &Arc<Hub>) -> Result<(), QueueError> {
         add_overdue(&hub.plane, &queue, &mut consumer, &mut due).await;
         let mut due = by_due_time(due).into_iter();
         while due.len() > 0 {
-            let is_published = may_publish() && publish_turn(hub, &mut due).commit().await.is_ok();
+            // Without the accounts, every publisher would appear to have been removed.
+            let has_accounts = !new_node::is_waiting(&hub.plane, &hub.access);
+            let is_published = has_accounts && may_publish() && publish_turn(hub, &mut due).commit().await.is_ok();
             // The next leader has the remaining messages as well.
             if !is_published || due.len() > 0 && !consumer.is_active() {
                 drop(consumer);

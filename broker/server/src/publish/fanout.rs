@@ -9,7 +9,7 @@ use primer::internal::{
 use primer_core::trie::Subscribers;
 use primer_mqtt::codec::packet::QoS;
 
-use super::{copies, to_session};
+use super::{copies, fanout_check, to_session};
 use crate::{
     blocking,
     limits::COPIES_EACH_MAX,
@@ -169,7 +169,7 @@ impl<'n> Matching<'n> {
         self.first.is_none()
     }
 
-    fn nodes(&self) -> impl Iterator<Item = &'n Node> {
+    fn nodes(&self) -> impl Iterator<Item = &'n Node> + Clone {
         self.first.into_iter().chain(self.others.iter().copied())
     }
 
@@ -225,6 +225,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
     /// Tells the batch the number of deliveries. Returns true if they have to run beside the runtime's workers.
     fn count_deliveries(&mut self, matching: &Matching<'_>) -> bool {
         let destinations: usize = matching.nodes().map(Subscribers::destinations).sum();
+        fanout_check::sample(self.hub, self.batch.now_ms, self.burst.first().topic, matching.nodes());
         self.batch.expect_subscribers(destinations);
         self.batch.is_heavy_with(destinations * self.burst.len())
     }

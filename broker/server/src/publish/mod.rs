@@ -13,6 +13,7 @@ mod delay_intake;
 pub(crate) mod delayed;
 pub(crate) mod direct_messages;
 pub(crate) mod fanout;
+mod fanout_check;
 pub(crate) mod holder;
 mod ingress;
 pub(crate) mod pipeline;

@@ -6,7 +6,7 @@ use std::{net::IpAddr, ops::Not, sync::Arc};
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::access::{Credential, Grant, Identity, Verification};
+use crate::access::{Credential, Grant, Identity, SecretRef, Verification};
 
 /// An [`Identity`] without its secret and its port.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
@@ -47,6 +47,10 @@ pub struct IdentityRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(serialize_with = "serialize_grant", deserialize_with = "deserialize_grant")]
     pub grant: Option<String>,
+    /// Password or API key that the client used. Omitted from the sessions in a dump.
+    #[prost(message, optional, tag = "10")]
+    #[serde(skip)]
+    pub secret: Option<SecretRef>,
 }
 
 impl IdentityRecord {
@@ -63,6 +67,7 @@ impl IdentityRecord {
             is_operator: identity.is_operator,
             allow_anonymous: identity.allow_anonymous,
             grant: identity.grant.as_ref().map(|grant| grant.to_stored()),
+            secret: identity.credential.secret().cloned(),
         }
     }
 
@@ -85,7 +90,10 @@ impl IdentityRecord {
             is_operator: self.is_operator,
             allow_anonymous: self.allow_anonymous,
             grant: self.grant.as_deref().map(Grant::from_stored).map(Arc::new),
-            credential: Credential::default(),
+            credential: match &self.secret {
+                Some(secret) => Credential::with_secret(Some(secret.clone()), || true),
+                None => Credential::default(),
+            },
         })
     }
 
@@ -183,6 +191,7 @@ mod tests {
             is_operator: true,
             allow_anonymous: Some(false),
             grant: None,
+            secret: None,
         };
         assert_eq!(record.encode_to_vec(), bytes);
     }

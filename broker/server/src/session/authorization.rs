@@ -14,7 +14,7 @@ pub(crate) fn restore_reader(hub: &Hub, state: &mut SessionState, mut identity: 
     if identity.client_id == state.client_id {
         identity.client_id = Arc::clone(&state.client_id); // one copy of the text
     }
-    state.memory.join(&hub.tenants, &identity);
+    state.memory.join(&hub.tenants, &identity, state.subscriptions.filters());
     state.will.set_user(&identity);
     state.rights.set_reader(&Arc::new(identity));
     check_subscriptions(hub, state, true);

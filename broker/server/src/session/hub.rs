@@ -9,11 +9,14 @@ use std::{
     time::Duration,
 };
 
-use primer::internal::frontend::{DataPlane, name};
+use primer::internal::{
+    frontend::{DataPlane, name},
+    tls::Tokens,
+};
 
 use super::{
-    Subscription, registry::Registry, replication_state::Replication, reserve::Reserve, uncommitted::Uncommitted,
-    user_budget::Tenants, will::WaitingWills,
+    Subscription, recent_packets::RecentPackets, registry::Registry, replication_state::Replication, reserve::Reserve,
+    uncommitted::Uncommitted, user_budget::Tenants, will::WaitingWills,
 };
 use crate::{
     access::{Authenticator, Decider},
@@ -45,6 +48,7 @@ pub(crate) struct Hub {
     /// Users and addresses that share the budgets.
     pub(crate) tenants: Tenants,
     pub(crate) reserve: Reserve,
+    pub(crate) recent_packets: RecentPackets,
     /// State of the replicated sessions.
     pub(crate) replication: Replication,
     /// Moves of data that depend on pending commits.
@@ -53,6 +57,8 @@ pub(crate) struct Hub {
     pub(crate) outlets: Outlets,
     pub(crate) loops: Arc<Loops>,
     pub(crate) pulls: Pulls,
+    /// Cluster invitations that this node has issued.
+    pub(crate) invitations: Arc<Tokens>,
     /// Hasher with one seed per process. The fast variant is not suitable: with every fiftieth seed, neighbouring keys
     /// get the same bits, and a sticky share group sent the messages of all publishers to one member.
     pub(crate) hasher: primer::internal::system::HashState,
@@ -80,10 +86,12 @@ impl Hub {
             registry: Registry::default(),
             tenants: Tenants::default(),
             reserve: Reserve::default(),
+            recent_packets: RecentPackets::default(),
             uncommitted: Uncommitted::default(),
             waiting_wills: WaitingWills::default(),
             outlets: Outlets::default(),
             pulls: Pulls::default(),
+            invitations: Arc::default(),
             hasher: primer::internal::system::hash_state(),
             me: OnceLock::new(),
         }

@@ -10,6 +10,7 @@ pub(crate) mod delivery;
 pub(crate) mod disconnect_reason;
 pub(crate) mod eviction;
 pub(crate) mod hub;
+pub(crate) mod recent_packets;
 pub(crate) mod registry;
 pub(crate) mod replication_state;
 pub(crate) mod reserve;

@@ -2,23 +2,40 @@
 //! administrators, and consumers of a backlog.
 //!
 //! The reserve counts sessions instead of bytes, because a broker that restarts with a lower limit can be arbitrarily
-//! far above it.
+//! far above it. CONNECT does not say whether a client is a consumer, so anyone permitted to consume is admitted,
+//! and replaces the oldest idle session if the reserve is full.
 
 use std::{
     cmp::Reverse,
+    collections::BTreeSet,
     fs::File,
-    sync::{Arc, Weak, atomic::AtomicUsize},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
-use primer_core::{address::queue_rule_topic, shares::TenantId};
+use primer_core::{
+    address::{FilterAddress, queue_rule_topic},
+    shares::TenantId,
+};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
-use super::{hub::Hub, subscription_rights::reading};
-use crate::access::{Identity, Reading};
+use super::{
+    hub::Hub,
+    subscription_rights::{is_routed, reading, split},
+};
+use crate::{
+    access::{Identity, Reading},
+    timers::Timer,
+};
 
-/// Operator connections that count toward no connection limit.
+/// Connections to the operator socket that count toward no connection limit.
 pub(crate) const OPERATOR_CONNECTIONS: usize = 16;
+
+/// The same for remote administrators. Handshakes that are already in progress can exceed it.
+const ADMINISTRATOR_CONNECTIONS: usize = 8;
 
 /// Sessions in the reserve. Administrators and consumers have this many each.
 const SESSIONS_MAX: usize = 64;
@@ -28,23 +45,28 @@ const SESSIONS_PER_USER_MAX: usize = 16;
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 8;
 pub(crate) const SUBSCRIPTION_BYTES_MAX: usize = 8 * 1024;
 
-/// Time that a presumed consumer has to subscribe before it can be disconnected in favor of another client.
-const SUBSCRIBE_GRACE_MS: u64 = 5_000;
-
-/// Number of the longest queues whose consumers are admitted, and the time for which their names are cached.
+/// Number of the longest queues, and of share groups, whose consumers are admitted, and how long the list is cached.
 const BACKLOGS_MAX: usize = 256;
 const BACKLOGS_CACHE_MS: u64 = 1_000;
 
-const SPARE_FILES: usize = 4;
+/// Spare file descriptors, and how many of them the HTTP server must leave for the operator socket.
+const SPARE_FILES: usize = 8;
+pub(crate) const OPERATOR_FILES: usize = 4;
+
+/// Addresses of non-empty queues, and filters of share groups that have pending messages.
+type Backlogs = BTreeSet<String>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Reserve {
-    /// Number of open operator connections.
+    /// Number of open [`OPERATOR_CONNECTIONS`].
     pub(crate) operators: AtomicUsize,
+    /// Number of open connections of remote administrators beyond the limits.
+    pub(crate) administrators: AtomicUsize,
+    /// Oldest first. Locked before any session.
     slots: Mutex<Vec<Slot>>,
-    /// Expiry time in milliseconds, and the addresses of the longest queues.
-    backlogs: Mutex<(u64, Arc<[String]>)>,
-    /// Open only to hold file descriptors for the operator socket.
+    /// Cached list, with its expiry time in milliseconds.
+    backlogs: Mutex<(u64, Arc<Backlogs>)>,
+    /// Open only to hold file descriptors for the operator socket and the HTTP server.
     spare_files: Mutex<Vec<File>>,
 }
 
@@ -53,89 +75,137 @@ struct Slot {
     client_id: Arc<str>,
     tenant: TenantId,
     is_admin: bool,
-    since_ms: u64,
+    /// Subscriptions that were accepted because of this slot.
+    filters: Vec<Box<str>>,
+    /// True if one of them is not to a queue, so that messages are stored in the session itself.
+    is_subscriber: bool,
     /// Keeps the slot occupied during the handshake, before the session exists.
     handshake: Weak<Identity>,
 }
 
+/// What a session in the reserve is doing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Usage {
+    /// Connecting, consuming a backlog, or connected as an administrator.
+    Active,
+    /// Can be discarded in favor of a new client.
+    Idle,
+    /// Can hold acknowledged messages or QoS 2 state, so it must not be discarded. Such sessions are counted
+    /// separately, so that they cannot lock out new ones.
+    Stateful,
+    Ended,
+}
+
+impl Slot {
+    fn usage(&self, hub: &Hub, backlogs: &Backlogs) -> Usage {
+        let Some(session) = hub.registry.get(&self.client_id) else {
+            return if self.handshake.strong_count() > 0 { Usage::Active } else { Usage::Ended };
+        };
+        let state = session.lock();
+        let filters = state.subscriptions.filters();
+        let has_messages = !state.active.queue.is_empty();
+        if filters.any(|filter| !self.has_filter(filter))
+            || !state.is_served_here()
+            || self.is_subscriber && state.lifetime.expiry_s() > 0
+            || state.active.machine.received().next().is_some()
+        {
+            return Usage::Stateful;
+        }
+        let is_active = if state.is_connected() {
+            self.is_admin || has_messages || filters.any(|filter| is_backlog(hub, backlogs, filter))
+        } else {
+            !state.is_free() || !state.lifetime.is_established()
+        };
+        if is_active { Usage::Active } else { Usage::Idle }
+    }
+
+    fn has_filter(&self, filter: &str) -> bool {
+        self.filters.iter().any(|known| **known == *filter)
+    }
+
+    /// Disconnects the client and expires its session. A persistent session would otherwise accumulate outside the
+    /// reserve.
+    fn evict(self, hub: &Hub) {
+        let Some(session) = hub.registry.get(&self.client_id) else { return };
+        let now_ms = hub.plane.clock.now_ms();
+        tracing::debug!(evicted = &*self.client_id, "overload reserve is full; discarding idle session");
+        let mut state = session.lock();
+        state.lifetime.set_expiry_s(0);
+        if state.is_connected() {
+            state.attachment.force_close(ReasonCode::SERVER_BUSY);
+            state.attachment.wake();
+        } else {
+            state.lifetime.set_ends_at_ms(now_ms);
+            drop(state);
+            hub.timers.arm(now_ms, Timer::SessionEnd(self.client_id));
+        }
+    }
+}
+
 impl Reserve {
-    /// Returns true if a client may open a new session although memory is exhausted. CONNECT does not say whether a
-    /// client is a consumer, so its permissions decide.
+    /// Returns true if a client may connect although a connection limit is reached.
+    pub(crate) fn admit_connection(&self, hub: &Hub, identity: &Identity) -> bool {
+        is_admin(hub, identity) && self.administrators.load(Ordering::Relaxed) < ADMINISTRATOR_CONNECTIONS
+    }
+
+    /// Returns true if a client may open a new session although memory is exhausted.
     pub(crate) fn admit(&self, hub: &Hub, identity: &Arc<Identity>) -> bool {
         if identity.is_operator {
             return true;
         }
-        let is_admin = is_admin(hub, identity);
-        if !is_admin && !self.may_drain_backlog(hub, identity) {
-            return false;
-        }
-        let is_admitted = self.take_slot(hub, identity, is_admin, Arc::downgrade(identity));
-        if !is_admitted {
-            self.disconnect_non_consumers(hub);
-        }
-        is_admitted
+        let backlogs = self.backlogs(hub);
+        let may_consume = |filter: &String| {
+            let address = hub.settings.address_of(filter);
+            let is_routed = is_routed(&hub.plane.node, address);
+            reading(&*hub.access.decider, identity, filter, address, is_routed) == Reading::All
+        };
+        (is_admin(hub, identity) || !identity.is_provisioning() && backlogs.iter().any(may_consume))
+            && take_slot(&mut self.slots.lock(), hub, &backlogs, identity, Arc::downgrade(identity)).is_some()
     }
 
     /// Returns true if a connected client may subscribe although memory is exhausted. Do not hold a session lock.
-    pub(crate) fn admit_subscription(&self, hub: &Hub, identity: &Identity, is_to_queue: bool) -> bool {
-        let is_admin = is_admin(hub, identity);
-        identity.is_operator || (is_admin || is_to_queue) && self.take_slot(hub, identity, is_admin, Weak::new())
+    pub(crate) fn admit_subscription(&self, hub: &Hub, identity: &Identity, filter: &str, is_to_queue: bool) -> bool {
+        if identity.is_operator {
+            return true;
+        }
+        let backlogs = self.backlogs(hub);
+        if !is_to_queue && !backlogs.contains(filter) && !is_admin(hub, identity) {
+            return false;
+        }
+        let mut slots = self.slots.lock();
+        // Persistent subscribers are never replaced, so they would accumulate without a limit of their own.
+        let is_rival = |slot: &&Slot| slot.is_subscriber && slot.client_id != identity.client_id;
+        let rivals = slots.iter().filter(is_rival).filter(|slot| slot.tenant == identity.tenant());
+        if !is_to_queue
+            && rivals.filter(|slot| slot.usage(hub, &backlogs) == Usage::Stateful).count() >= SESSIONS_PER_USER_MAX
+        {
+            return false;
+        }
+        let Some(slot) = take_slot(&mut slots, hub, &backlogs, identity, Weak::new()) else { return false };
+        slot.is_subscriber |= !is_to_queue;
+        if !slot.has_filter(filter) && slot.filters.len() < SUBSCRIPTIONS_MAX {
+            slot.filters.push(filter.into());
+        }
+        slot.is_admin || slot.has_filter(filter)
     }
 
     /// Frees the slots of sessions that fit within the limits again. Call this when `identity` has memory available.
     pub(crate) fn release(&self, hub: &Hub, identity: &Identity) {
-        self.slots.lock().retain(|slot| hub.plane.budget.is_short() && slot.tenant != identity.tenant());
+        self.slots.lock().retain(|slot| {
+            hub.plane.budget.is_short() && slot.tenant != identity.tenant() && slot.client_id != identity.client_id
+        });
     }
 
-    fn take_slot(&self, hub: &Hub, identity: &Identity, is_admin: bool, handshake: Weak<Identity>) -> bool {
-        let tenant = identity.tenant();
-        let mut slots = self.slots.lock();
-        slots.retain(|slot| slot.handshake.strong_count() > 0 || hub.registry.get(&slot.client_id).is_some());
-        if slots.iter().any(|slot| slot.client_id == identity.client_id) {
-            return true;
-        }
-        let same_kind = || slots.iter().filter(|slot| slot.is_admin == is_admin);
-        let fits = same_kind().count() < SESSIONS_MAX
-            && same_kind().filter(|slot| slot.tenant == tenant).count() < SESSIONS_PER_USER_MAX;
-        if fits {
-            let client_id = Arc::clone(&identity.client_id);
-            slots.push(Slot { client_id, tenant, is_admin, since_ms: hub.plane.clock.now_ms(), handshake });
-        }
-        fits
-    }
-
-    /// Devices that share a login with the consumers must not occupy the consumers' slots.
-    fn disconnect_non_consumers(&self, hub: &Hub) {
-        let now_ms = hub.plane.clock.now_ms();
-        let is_overdue = |slot: &&Slot| !slot.is_admin && now_ms >= slot.since_ms + SUBSCRIBE_GRACE_MS;
-        let overdue: Vec<_> =
-            self.slots.lock().iter().filter(is_overdue).filter_map(|slot| hub.registry.get(&slot.client_id)).collect();
-        for session in overdue {
-            let mut state = session.lock();
-            if state.is_connected() && state.consuming.is_none() {
-                state.attachment.force_close(ReasonCode::SERVER_BUSY);
-                state.attachment.wake();
-            }
-        }
-    }
-
-    fn may_drain_backlog(&self, hub: &Hub, identity: &Identity) -> bool {
-        let may_consume = |queue: &String| {
-            reading(&*hub.access.decider, identity, queue, hub.settings.address_of(queue), false) == Reading::All
-        };
-        !identity.is_provisioning() && self.backlogs(hub).iter().any(may_consume)
-    }
-
-    /// The result is cached, so that a flood of rejected clients does not scan all queues for each CONNECT.
-    fn backlogs(&self, hub: &Hub) -> Arc<[String]> {
-        let now_ms = hub.plane.clock.now_ms();
+    /// The result is cached, so that a flood of rejected clients does not scan every queue and session each time.
+    fn backlogs(&self, hub: &Hub) -> Arc<Backlogs> {
         let mut cache = self.backlogs.lock();
-        if now_ms >= cache.0 {
+        if hub.plane.clock.now_ms() >= cache.0 {
             let mut queues = hub.plane.node.infos();
             queues.retain(|queue| queue.messages > 0);
             queues.sort_unstable_by_key(|queue| Reverse(queue.messages));
-            let addresses = queues.into_iter().take(BACKLOGS_MAX).map(|queue| queue_rule_topic(&queue.name)).collect();
-            *cache = (now_ms + BACKLOGS_CACHE_MS, addresses);
+            let mut backlogs = share_backlogs(hub);
+            backlogs.extend(queues.iter().take(BACKLOGS_MAX).map(|queue| queue_rule_topic(&queue.name)));
+            *cache = (hub.plane.clock.now_ms() + BACKLOGS_CACHE_MS, Arc::new(backlogs));
         }
         Arc::clone(&cache.1)
     }
@@ -147,10 +217,80 @@ impl Reserve {
         files.extend((0..missing).map_while(|_| File::open("/dev/null").ok()));
     }
 
-    /// Frees one file descriptor. Returns false if no spare is left.
-    pub(crate) fn close_spare_file(&self) -> bool {
-        self.spare_files.lock().pop().is_some()
+    /// Frees one file descriptor. Returns false if no more than `keep` spares are left.
+    pub(crate) fn close_spare_file(&self, keep: usize) -> bool {
+        let mut files = self.spare_files.lock();
+        files.len() > keep && files.pop().is_some()
     }
+}
+
+/// Returns the client's slot, or a new one. Returns `None` if the reserve is full and no session in it is idle.
+fn take_slot<'s>(
+    slots: &'s mut Vec<Slot>,
+    hub: &Hub,
+    backlogs: &Backlogs,
+    identity: &Identity,
+    handshake: Weak<Identity>,
+) -> Option<&'s mut Slot> {
+    let mut usages = Vec::new();
+    slots.retain(|slot| {
+        let usage = slot.usage(hub, backlogs);
+        usages.extend((usage != Usage::Ended).then_some(usage));
+        usage != Usage::Ended
+    });
+    if let Some(index) = slots.iter().position(|slot| slot.client_id == identity.client_id) {
+        return slots.get_mut(index);
+    }
+    let client_id = Arc::clone(&identity.client_id);
+    let is_admin = is_admin(hub, identity);
+    let new =
+        Slot { client_id, tenant: identity.tenant(), is_admin, filters: Vec::new(), is_subscriber: false, handshake };
+    let is_stateful = new.usage(hub, backlogs) == Usage::Stateful;
+    let mut rivals: Vec<usize> = (0..slots.len())
+        .filter(|&index| slots[index].is_admin == is_admin && (usages[index] == Usage::Stateful) == is_stateful)
+        .collect();
+    let is_same_user = |index: &usize| slots[*index].tenant == new.tenant;
+    let is_user_full = rivals.iter().copied().filter(is_same_user).count() >= SESSIONS_PER_USER_MAX;
+    if is_user_full {
+        rivals.retain(is_same_user);
+    }
+    if is_user_full || rivals.len() >= SESSIONS_MAX {
+        let oldest_idle = rivals.into_iter().find(|&index| usages[index] == Usage::Idle)?;
+        slots.remove(oldest_idle).evict(hub);
+    }
+    slots.push(new);
+    slots.last_mut()
+}
+
+/// Returns the shared subscriptions of the sessions with the most pending messages. A share group has no queue of its
+/// own, so its backlog is in the sessions of its members.
+fn share_backlogs(hub: &Hub) -> Backlogs {
+    let mut backlogs = Backlogs::new();
+    let mut members = Vec::new();
+    for session in hub.registry.all() {
+        let state = session.lock();
+        if !state.active.queue.is_empty() && state.subscriptions.filters().shared_len() > 0 {
+            members.push((Reverse(state.active.queue.len()), Arc::clone(&session)));
+        }
+    }
+    members.sort_unstable_by_key(|(pending, _)| *pending);
+    for (_, session) in members {
+        // One session must not fill the list.
+        let len_max = BACKLOGS_MAX.min(backlogs.len() + SUBSCRIPTIONS_MAX);
+        session.lock().subscriptions.filters().any(|filter| {
+            if backlogs.len() < len_max && filter.len() <= SUBSCRIPTION_BYTES_MAX && split(filter).1.is_some() {
+                backlogs.extend(is_routed(&hub.plane.node, hub.settings.address_of(filter)).then(|| filter.to_owned()));
+            }
+            backlogs.len() >= len_max
+        });
+    }
+    backlogs
+}
+
+fn is_backlog(hub: &Hub, backlogs: &Backlogs, filter: &str) -> bool {
+    let address = hub.settings.address_of(filter);
+    backlogs.contains(filter)
+        || matches!(address, Some(FilterAddress::Queue { name, .. }) if backlogs.contains(&queue_rule_topic(name)))
 }
 
 /// Returns true for an authenticated user who may send commands.

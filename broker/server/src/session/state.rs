@@ -192,6 +192,16 @@ impl SessionState {
         (left, rest)
     }
 
+    /// Adds a filter to the session and to its user's quotas, unless the session has it.
+    pub(crate) fn add_subscription(&mut self, whole: &str) {
+        self.subscriptions.insert(self.memory.account(), whole);
+    }
+
+    /// Removes and returns the filters of a session that has ended.
+    pub(crate) fn take_subscriptions(&mut self) -> impl Iterator<Item = Box<str>> + use<> {
+        self.subscriptions.take(self.memory.account())
+    }
+
     /// Stores the terms of a session without a connection here. `absent_ms` is `None` during a connection elsewhere.
     pub(crate) fn store_terms(&mut self, plane: &Plane, absent_ms: Option<u64>) {
         let (Some(durable), Some(storage)) = (&mut self.durable, plane.storage()) else { return };

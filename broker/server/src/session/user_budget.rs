@@ -3,9 +3,10 @@
 //!
 //! While there is enough memory, no tenant is limited. [`Budget::excess`] defines the share of a tenant.
 
+pub(crate) mod filter_quota;
 pub(crate) mod kept_messages;
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc};
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
@@ -17,15 +18,17 @@ use primer::{
     },
 };
 use primer_core::shares::TenantId;
+use primer_diagnostic::Diagnostic;
 
+use self::filter_quota::{FilterUsage, NewFilter};
 use crate::{
     access::{Identity, network_of},
-    limits::BROWSES_MAX,
+    limits::{BROWSES_MAX, cut},
 };
 
 /// Name of a tenant.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Name {
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Name {
     User(Arc<str>),
     /// [Network](network_of) of the client.
     Address(IpAddr),
@@ -37,7 +40,17 @@ impl Name {
     }
 }
 
-/// Number of queues that a tenant may have created by using their names when memory is short.
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::User(user) => write!(f, "user {:?}", cut(user)),
+            Self::Address(address) => write!(f, "anonymous clients at {address}"),
+        }
+    }
+}
+
+/// Number of queues that a tenant may have created by using their names when memory is short, or when the
+/// node has many queues.
 const QUEUES_FREE: usize = 1_000;
 
 /// Lock that a `$browse` subscription holds while it has a page in memory. Each of them has a clone.
@@ -46,7 +59,9 @@ pub(crate) type BrowseTurn = Arc<tokio::sync::Mutex<()>>;
 /// Resources of a tenant.
 #[derive(Debug)]
 pub(crate) struct Tenant {
+    name: Name,
     memory: Budget,
+    filters: Mutex<FilterUsage>,
     /// Budget charged with the queues that the tenant's publishes and subscriptions have created. Each of these queues
     /// holds a clone.
     queues: Arc<Budget>,
@@ -62,7 +77,16 @@ impl Tenant {
     fn new(name: &Name) -> Self {
         let link_share = Arc::new(LinkShare::of(TenantId::named(name)));
         let [queues, kept, delayed] = [(); 3].map(|()| Arc::new(Budget::new(usize::MAX)));
-        Self { memory: Budget::new(usize::MAX), queues, kept, delayed, link_share, browse_turn: Arc::default() }
+        Self {
+            name: name.clone(),
+            memory: Budget::new(usize::MAX),
+            filters: Mutex::default(),
+            queues,
+            kept,
+            delayed,
+            link_share,
+            browse_turn: Arc::default(),
+        }
     }
 
     /// Returns true if the tenant exceeds its share.
@@ -81,10 +105,11 @@ impl Tenant {
     }
 
     /// Charges a new queue to the tenant. Returns false if the tenant has created more queues than there are names
-    /// left, or if it has created many and memory is short.
+    /// left, or if it has created many and the node is running out of memory for them.
     fn begins(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
         let begun = Arc::strong_count(&self.queues) - 1;
-        let may = begun <= node.backend().queues_left() && (begun < QUEUES_FREE || !budget.is_short());
+        let has_room = || !budget.is_short() && !node.backend().has_many_queues();
+        let may = begun <= node.backend().queues_left() && (begun < QUEUES_FREE || has_room());
         if may {
             queue.backend().begun_by(&self.queues);
         }
@@ -159,6 +184,13 @@ impl Tenants {
         self.by_name.lock().retain(|_, tenant| is_used(tenant));
     }
 
+    /// Returns the tenant whose sessions use the most memory, and that amount in bytes.
+    pub(crate) fn largest(&self) -> Option<(Name, usize)> {
+        let tenants = self.by_name.lock();
+        let largest = tenants.values().max_by_key(|tenant| tenant.memory.used())?;
+        Some((largest.name.clone(), largest.memory.used()))
+    }
+
     /// Returns the tenant with the most memory if its headroom is in use.
     pub(crate) fn greediest(&self, node: &Budget) -> Option<Arc<Tenant>> {
         let tenants = self.by_name.lock();
@@ -175,13 +207,51 @@ pub(crate) struct TenantAccount {
 }
 
 impl TenantAccount {
-    /// Assigns the session to the tenant of a client. The tenant may differ from the previous one.
-    pub(crate) fn join(&mut self, tenants: &Tenants, identity: &Identity) {
+    /// Assigns the session to the tenant of a client. The tenant may differ from the previous one, in which case the
+    /// session's `filters` move to the new tenant's quotas.
+    pub(crate) fn join<'f>(&mut self, tenants: &Tenants, identity: &Identity, filters: impl Iterator<Item = &'f str>) {
         let tenant = tenants.of(identity);
+        if self.tenant.as_ref().is_some_and(|current| Arc::ptr_eq(current, &tenant)) {
+            return;
+        }
+        for whole in filters.filter(|whole| filter_quota::is_counted(whole)) {
+            self.remove_filter(whole);
+            tenant.filters.lock().add(whole);
+        }
         let bytes = self.charge.bytes();
         self.set(0);
         self.tenant = Some(tenant);
         self.set(bytes);
+    }
+
+    pub(crate) fn tenant_name(&self) -> Option<&Name> {
+        self.tenant.as_ref().map(|tenant| &tenant.name)
+    }
+
+    /// Checks that a new subscription fits into the tenant's [filter quotas](filter_quota).
+    pub(crate) fn check_filter(&self, new: NewFilter<'_>, complex_max: usize) -> Result<(), Diagnostic> {
+        let Some(tenant) = self.tenant_if_counted(new.whole) else { return Ok(()) };
+        let mut checked = tenant.filters.lock().check(new, complex_max);
+        if let Err(error) = &mut checked {
+            error.message = format!("{} for {}", error.message, tenant.name);
+        }
+        checked
+    }
+
+    pub(crate) fn add_filter(&self, whole: &str) {
+        if let Some(tenant) = self.tenant_if_counted(whole) {
+            tenant.filters.lock().add(whole);
+        }
+    }
+
+    pub(crate) fn remove_filter(&self, whole: &str) {
+        if let Some(tenant) = self.tenant_if_counted(whole) {
+            tenant.filters.lock().remove(whole);
+        }
+    }
+
+    fn tenant_if_counted(&self, whole: &str) -> Option<&Tenant> {
+        self.tenant.as_deref().filter(|_| filter_quota::is_counted(whole))
     }
 
     /// Returns true if the session has been assigned to a tenant.

@@ -170,7 +170,6 @@ impl Will {
     /// Returns true if the client may publish the will.
     pub(crate) fn is_allowed(&self, access: &AccessControl, identity: &Identity) -> bool {
         targets::is_plain(self.message.topic())
-            && identity.credential.holds()
             && access.may_still_publish(identity, self.message.topic(), self.qos, self.retain)
     }
 

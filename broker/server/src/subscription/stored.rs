@@ -57,7 +57,7 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
         }
         _ => {}
     }
-    state.subscriptions.insert(whole);
+    state.add_subscription(whole);
     state.rights.check_filter(&hub.settings, &hub.access, whole);
     drop(state);
     if subscription_rights::is_routed(&hub.plane.node, address) {

@@ -40,7 +40,7 @@ use crate::{
             subscriptions::cost,
         },
         subscription_rights::{is_routed, reading, split},
-        user_budget::BrowseTurn,
+        user_budget::{BrowseTurn, filter_quota::NewFilter},
     },
     stats::Stats,
 };
@@ -358,7 +358,7 @@ pub(crate) fn unroute(plane: &Plane, session: &SharedSession, filters: &[impl As
 
 /// Removes a subscription from its session. Returns true for a subscription to a queue.
 pub(crate) fn remove(plane: &Plane, state: &mut SessionState, whole: &str) -> bool {
-    state.subscriptions.remove(plane, whole);
+    state.subscriptions.remove(plane, state.memory.account(), whole);
     state.active.replays.cancel(whole); // [MQTT-3.10.4-2]
     state.consuming.as_mut().is_some_and(|consuming| consuming.remove(whole))
 }
@@ -428,8 +428,8 @@ fn filtered_queue(plane: &Plane, address: FilterAddress<'_>) -> Option<Diagnosti
     })
 }
 
-/// Adds filters to the routing table, under one lock, and to the session.
-fn insert(hub: &Hub, session: &Arc<SharedSession>, identity: &Identity, id: Option<u32>, wanted: &mut [Wanted<'_>]) {
+/// Rejects the filters for which the session has no space, or its user has no memory.
+fn check_memory(hub: &Hub, session: &SharedSession, identity: &Identity, wanted: &mut [Wanted<'_>]) {
     let (mut left, mut bytes_left) = {
         let state = session.lock();
         (
@@ -439,10 +439,14 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, identity: &Identity, id: Opti
     };
     for one in wanted.iter_mut().filter(|one| one.refused.is_none()) {
         let bytes = cost(one.whole) + hub.plane.node.cluster().map_or(0, |_| route_cost(one.whole));
+        // Most clients subscribe again after reconnecting, which takes no further memory.
+        if (left == 0 || bytes > bytes_left) && session.lock().subscriptions.filters().contains(one.whole) {
+            continue;
+        }
         let fits_reserve = || {
             SUBSCRIPTIONS_MAX - left < reserve::SUBSCRIPTIONS_MAX
                 && bytes <= reserve::SUBSCRIPTION_BYTES_MAX
-                && hub.reserve.admit_subscription(hub, identity, one.is_existing_queue(&hub.plane))
+                && hub.reserve.admit_subscription(hub, identity, one.whole, one.is_existing_queue(&hub.plane))
         };
         if left == 0 || bytes > bytes_left && !fits_reserve() {
             one.refused = Some(ReasonCode::QUOTA_EXCEEDED);
@@ -451,6 +455,11 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, identity: &Identity, id: Opti
             bytes_left = bytes_left.saturating_sub(bytes);
         }
     }
+}
+
+/// Adds filters to the routing table, under one lock, and to the session.
+fn insert(hub: &Hub, session: &Arc<SharedSession>, identity: &Identity, id: Option<u32>, wanted: &mut [Wanted<'_>]) {
+    check_memory(hub, session, identity, wanted);
     let entries: Vec<(&str, Option<&str>, Subscription)> = wanted
         .iter()
         .filter(|one| one.refused.is_none() && one.is_routed)
@@ -476,7 +485,10 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, identity: &Identity, id: Opti
         if one.is_log() {
             answer = Ok(!is_known);
         }
-        if let Some(Err(unserved)) = one.feed(id).map(|feed| consume::subscribe(hub, &mut state, feed)) {
+        let within_quota = if is_known { Ok(()) } else { check_quota(hub, &state, one) };
+        let served =
+            within_quota.and_then(|()| one.feed(id).map(|feed| consume::subscribe(hub, &mut state, feed)).transpose());
+        if let Err(unserved) = served {
             one.refuse(hub, &session.client_id, unserved);
             if one.is_routed && !is_known {
                 refused.push(one.whole);
@@ -486,14 +498,26 @@ fn insert(hub: &Hub, session: &Arc<SharedSession>, identity: &Identity, id: Opti
         match answer {
             Ok(is_new) => {
                 one.is_new = is_new;
-                state.subscriptions.insert(one.whole);
+                state.add_subscription(one.whole);
                 state.announce(hub, one.whole);
             }
             Err(TrieError::TooDeep) => one.refused = Some(ReasonCode::TOPIC_FILTER_INVALID),
             Err(_) => one.refused = Some(ReasonCode::QUOTA_EXCEEDED),
         }
     }
+    // A filter that occurs twice may have been accepted the second time.
+    refused.retain(|whole| !state.subscriptions.filters().contains(whole));
     state.account(&hub.plane);
     drop(state);
     unroute(&hub.plane, session, &refused);
+}
+
+fn check_quota(hub: &Hub, state: &SessionState, wanted: &Wanted<'_>) -> Result<(), Unserved> {
+    let new = NewFilter {
+        whole: wanted.whole,
+        is_fully_readable: wanted.reading == Reading::All,
+        session_subscriptions: state.subscriptions.filters().len(),
+    };
+    let checked = state.memory.account().check_filter(new, hub.settings.options().complex_filters_max);
+    checked.map_err(|error| Unserved(ReasonCode::QUOTA_EXCEEDED, error))
 }

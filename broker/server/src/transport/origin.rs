@@ -197,6 +197,8 @@ pub(crate) struct Origin {
     pub(crate) arrival: Arc<Arrival>,
     /// True if the client is an operator of the broker, on a listener that trusts operators.
     pub(crate) is_operator: bool,
+    /// True if the connection exceeds a connection limit, so that only an administrator may log in.
+    pub(crate) is_over_limit: bool,
 }
 
 impl Origin {
@@ -219,6 +221,7 @@ impl Origin {
             certificate_expiry: None,
             is_local: is_loopback(peer),
             is_operator: false,
+            is_over_limit: false,
             arrival,
         }
     }
@@ -305,9 +308,12 @@ pub(crate) struct ConnectionCount {
     listener: Arc<Listener>,
 }
 
-/// One of the [`OPERATOR_CONNECTIONS`].
+/// A connection beyond the limits: of an operator, or of a remote administrator.
 #[derive(Debug)]
-pub(crate) struct OperatorCount(ConnectionCount);
+pub(crate) struct OperatorCount {
+    count: ConnectionCount,
+    is_remote: bool,
+}
 
 impl Counted {
     /// Returns `None` at the connection limit of the broker or of the listener, unless an operator can use the reserve.
@@ -320,16 +326,25 @@ impl Counted {
         let take = |taken| (taken < OPERATOR_CONNECTIONS).then_some(taken + 1);
         if origin.is_operator && hub.reserve.operators.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
         {
-            return Some(Self::Reserved(Box::new(OperatorCount(count))));
+            return Some(Self::Reserved(Box::new(OperatorCount { count, is_remote: false })));
         }
         let fits = of_all <= connections_max(hub) && of_listener <= listener.options.connections_max;
         fits.then_some(Self::Regular(count))
     }
 
+    /// Counts the connection of an administrator who has been admitted beyond the limits.
+    pub(crate) fn reserved(hub: &Arc<Hub>, origin: &Origin) -> Self {
+        hub.reserve.administrators.fetch_add(1, Ordering::Relaxed);
+        origin.listener.lineage.connections.fetch_add(1, Ordering::Relaxed);
+        hub.stats.connections.up();
+        let count = ConnectionCount { hub: Arc::clone(hub), listener: Arc::clone(&origin.listener) };
+        Self::Reserved(Box::new(OperatorCount { count, is_remote: true }))
+    }
+
     pub(crate) fn listener(&self) -> &Listener {
         match self {
             Self::Regular(count) => &count.listener,
-            Self::Reserved(operator) => &operator.0.listener,
+            Self::Reserved(operator) => &operator.count.listener,
         }
     }
 }
@@ -343,11 +358,13 @@ impl Drop for ConnectionCount {
 
 impl Drop for OperatorCount {
     fn drop(&mut self) {
-        self.0.hub.reserve.operators.fetch_sub(1, Ordering::Relaxed);
+        let reserve = &self.count.hub.reserve;
+        if self.is_remote { &reserve.administrators } else { &reserve.operators }.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Returns the broker's connection limit, plus the operator connections that currently use the reserve.
 pub(crate) fn connections_max(hub: &Hub) -> u64 {
-    hub.settings.options().connections_max.saturating_add(hub.reserve.operators.load(Ordering::Relaxed)) as u64
+    let reserved = hub.reserve.operators.load(Ordering::Relaxed) + hub.reserve.administrators.load(Ordering::Relaxed);
+    hub.settings.options().connections_max.saturating_add(reserved) as u64
 }

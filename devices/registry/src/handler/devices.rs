@@ -172,8 +172,9 @@ fn check_registered(service: &Service, id: &str) -> Result<(), CommandError> {
     match service.registry.get(id) {
         Some(_) => check_disk(&service.host).map_err(CommandError::unavailable),
         None if service.presences.get(id).is_some() => {
+            let quoted = primer_diagnostic::escape::shell_word(id);
             Err(CommandError::invalid(format!("device {id:?} is not registered"))
-                .with_hint(format!("register it with `primer device create {id}`")))
+                .with_hint(format!("register it with `primer device create {quoted}`")))
         }
         None => Err(unknown(id)),
     }

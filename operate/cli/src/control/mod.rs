@@ -256,9 +256,11 @@ impl fmt::Display for Unread {
 
 impl std::error::Error for Unread {}
 
-/// Writes to standard output.
+/// Writes to standard output. Escapes control characters for a terminal; pipes and files get the exact bytes.
 pub(crate) fn write(bytes: &[u8]) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
+    let escaped = io::IsTerminal::is_terminal(&out).then(|| primer_diagnostic::escape::multiline(bytes));
+    let bytes = escaped.as_ref().map_or(bytes, String::as_bytes);
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Unread.into()),
         result => Ok(result?),

@@ -5,14 +5,17 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use primer::internal::frontend::{self, Command};
+use primer::internal::{
+    frontend::{self, Command},
+    tls,
+};
 use primer_broker::{
     Broker, Options,
     access::{AccessOptions, Guard},
     cluster::{Invitation, Secret},
     commands::{
         access::{CreateUser, GetAccess, Preset, Requirement, SetRequirement},
-        cluster::{Create, Join},
+        cluster::{GetSecret, Join},
     },
 };
 use primer_diagnostic::Diagnostic;
@@ -51,10 +54,10 @@ impl Site {
             self.call(Join { join: Some(line.to_owned()), with_messages: false, with_accounts: false }).await?;
         } else {
             // An earlier attempt may have come this far.
-            let known: Invitation = self.call(Create {}).await?.join.parse()?;
-            let is_same = known.secret.reveal() == line.parse::<Invitation>()?.secret.reveal();
+            let known: Invitation = self.call(GetSecret {}).await?.join.parse()?;
+            let given = tls::redeem(&self.0.node(), &line.parse()?).await?;
             ensure!(
-                is_same,
+                known.secret == given.secret,
                 Diagnostic::new("the data directory belongs to a different cluster")
                     .with_hint("use an empty directory")
             );

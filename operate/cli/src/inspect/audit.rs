@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::{
     control::{Control, Target, print},
     report,
-    table::{Align, Table, plain},
+    table::{Align, Table},
 };
 
 /// Number of entries that one command asks for.
@@ -75,14 +75,7 @@ fn text(entries: &[AuditEntry]) -> String {
         let kind = json!(kind).as_str().unwrap_or_default().to_owned();
         let who = user.clone().unwrap_or_else(|| format!("client {client}"));
         let times = if *count > 1 { format!("{count} × ") } else { String::new() };
-        table.row(vec![
-            time.to_string(),
-            plain(node),
-            kind,
-            plain(&who),
-            from.to_string(),
-            format!("{times}{}", plain(what)),
-        ]);
+        table.row(vec![time.to_string(), node.clone(), kind, who, from.to_string(), format!("{times}{what}")]);
     }
     table.print(None)
 }

@@ -70,7 +70,7 @@ fn table<const N: usize>(header: &'static str, rows: impl Iterator<Item = [Strin
     let columns: Vec<_> =
         header.split(", ").map(|name| name.strip_prefix('<').map_or((name, Right), |name| (name, Left))).collect();
     let mut table = Table::new(&columns);
-    rows.for_each(|row| table.row(row.map(|cell| plain(&cell)).into()));
+    rows.for_each(|row| table.row(row.into()));
     table.print(None)
 }
 

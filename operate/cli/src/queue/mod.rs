@@ -188,7 +188,8 @@ pub(crate) fn run(queue: Queue) -> anyhow::Result<ExitCode> {
             })?;
         }
         Queue::Pause(One { named, target }) => control::show(&target, &PauseQueue { name: named.name() }, |queue| {
-            format!("paused queue {0:?}; run `primer queue resume {0}` to resume delivery\n", queue.name)
+            let quoted = primer_diagnostic::escape::shell_word(&queue.name);
+            format!("paused queue {:?}; run `primer queue resume {quoted}` to resume delivery\n", queue.name)
         })?,
         Queue::Resume(One { named, target }) => control::show(&target, &ResumeQueue { name: named.name() }, |queue| {
             format!("resumed queue {:?}\n", queue.name)

@@ -184,6 +184,7 @@ pub(super) fn moved(MovedMessages { from, to, counts }: &MovedMessages) -> Strin
     }
     if orphaned > 0 {
         let origin = from.strip_prefix(primer_core::queue::name::DEAD).unwrap_or(from);
+        let origin = primer_diagnostic::escape::shell_word(origin);
         let _ =
             writeln!(shown, "{} not moved: the original consumer group no longer exists", messages(orphaned as u64));
         let _ = writeln!(shown, "hint: to deliver to all groups, run `primer queue move {origin} {origin} --dead`");

@@ -5,9 +5,15 @@ use std::{io::IsTerminal, time::Duration};
 
 use anyhow::Context;
 use primer_config::Log;
-use primer_diagnostic::Diagnostic;
+use primer_diagnostic::{Diagnostic, escape};
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::{layer::SubscriberExt, reload, util::SubscriberInitExt};
+use tracing_subscriber::{
+    field::RecordFields,
+    fmt::format::{DefaultFields, FormatFields, Writer},
+    layer::SubscriberExt,
+    reload,
+    util::SubscriberInitExt,
+};
 
 use super::log_level::{LogLevel, parse_filter};
 
@@ -29,6 +35,17 @@ pub(super) struct Output {
     _writer: WorkerGuard,
 }
 
+/// Escapes the message and all fields of an event or span, so that a client cannot forge a line or affect the terminal.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape::line(&text))
+    }
+}
+
 /// Starts the log.
 pub(super) fn start(log: &Log) -> anyhow::Result<Output> {
     let named = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
@@ -45,7 +62,7 @@ pub(super) fn start(log: &Log) -> anyhow::Result<Output> {
     if log.is_json {
         registry.with(lines.json().flatten_event(true)).init();
     } else {
-        registry.with(lines.with_ansi(std::io::stderr().is_terminal())).init();
+        registry.with(lines.fmt_fields(EscapedFields).with_ansi(std::io::stderr().is_terminal())).init();
     }
     Ok(Output {
         is_fixed: named.is_some(),
@@ -77,5 +94,25 @@ impl Output {
                 told = lost;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use super::*;
+
+    #[test]
+    fn text_log_escapes_messages_and_fields() {
+        let (mut reader, writer) = std::io::pipe().unwrap();
+        let subscriber = tracing_subscriber::fmt().fmt_fields(EscapedFields).with_ansi(false);
+        let hostile = "a\nb\u{202e}";
+        tracing::subscriber::with_default(subscriber.with_writer(std::sync::Arc::new(writer)).finish(), || {
+            tracing::info!(error = %hostile, "from {hostile}");
+        });
+        let mut log = String::new();
+        reader.read_to_string(&mut log).unwrap();
+        assert!(log.trim_end().ends_with(r"from a\nb\u{202e} error=a\nb\u{202e}"), "{log:?}");
     }
 }

@@ -11,6 +11,7 @@ mod reload;
 mod startup_log;
 
 use std::{
+    ops::RangeInclusive,
     pin::pin,
     process::ExitCode,
     sync::Arc,
@@ -42,6 +43,10 @@ use crate::{config, features, systemd};
 
 /// Time for a stop beyond the drain timeout, to close the store and write the last messages.
 const STOP_ROOM: Duration = Duration::from_secs(10);
+
+/// Range for the maximum number of blocking threads, of which there is one for each MiB of the memory budget. Tokio's
+/// default of 512 could take the whole memory of a small gateway.
+const BLOCKING_THREADS: RangeInclusive<usize> = 32..=512;
 
 /// Options of `primer serve`.
 #[derive(Debug, Args)]
@@ -79,8 +84,12 @@ pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
     if let Some(warning) = features::warning(&settings) {
         tracing::warn!(%warning, "configuration warning");
     }
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("failed to start async runtime")?;
+    let budget_mib = settings.broker.node.memory_bytes_max >> 20;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .max_blocking_threads(budget_mib.clamp(*BLOCKING_THREADS.start(), *BLOCKING_THREADS.end()))
+        .enable_all()
+        .build()
+        .context("failed to start async runtime")?;
     let served = runtime.block_on(serve(&settings, &flags, &log));
     runtime.shutdown_timeout(Duration::from_secs(1)); // a look-up of a name cannot be cancelled
     served.map(|()| ExitCode::SUCCESS).map_err(crate::system_service::explain_taken_port)

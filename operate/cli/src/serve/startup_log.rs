@@ -6,6 +6,7 @@ use primer_broker::{
     Broker, Entrance,
     access::{AccessFiles, Guard},
     options::CertificateName,
+    options::MEMORY_PER_BUDGET_BYTE,
 };
 use primer_config::{Access, Settings};
 
@@ -30,10 +31,15 @@ pub(super) fn tell(settings: &Settings, guard: &Guard, broker: &Broker, begun: I
     if !broker.console().has_accounts() {
         tracing::info!("waiting for users and ACL rules from the cluster before accepting clients");
     }
+    let limit_bytes = settings.broker.node.memory_bytes_max * MEMORY_PER_BUDGET_BYTE;
+    tracing::info!(
+        memory_limit_mib = limit_bytes >> 20,
+        max_packet_size_kib = settings.broker.protocol.packet_bytes_max >> 10,
+        "memory limits"
+    );
     match (&settings.broker.data, broker.report()) {
         (Some(data), Some(report)) => crate::data_dir::tell(data, report, begun.elapsed()),
         _ => tracing::info!(
-            memory_limit_mib = settings.broker.node.memory_bytes_max >> 20,
             hint = "use `--data DIR` to store messages on disk",
             "persistence is disabled; messages will be lost on exit"
         ),

@@ -218,10 +218,12 @@ async fn send(
         cluster.ready().await;
     }
     let (bytes, permits) = receive(app, caller, body).await?;
+    caller.require_valid()?;
     let console = app.console.clone();
-    let actor = caller.actor.clone();
+    let Caller { actor, credential, .. } = caller.clone();
     let begin = move || {
-        decode(&bytes).map(|all| (all.iter().map(|one| console.publish(&actor, one)).collect::<Vec<_>>(), permits))
+        let publish = |message: &Outgoing| console.publish(&actor, &credential, message);
+        decode(&bytes).map(|all| (all.iter().map(publish).collect::<Vec<_>>(), permits))
     };
     let (begun, _permits) = primer::internal::system::spawn_blocking(begin).await??;
     Ok(join_all(begun.into_iter().map(|one| async { one?.await })).await)

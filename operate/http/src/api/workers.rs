@@ -296,6 +296,7 @@ async fn extend(app: AppState, caller: Extension<Caller>, token: Path<String>, b
 }
 
 async fn answer(app: &App, caller: &Caller, token: &str, answer: WorkerAnswer) -> Done {
+    caller.require_valid()?;
     app.console.answer_pulled(&caller.actor, token, answer).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -76,6 +76,14 @@ impl Caller {
             .ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, "UNAUTHORIZED_ROLE", message()))
     }
 
+    /// Checks the credential again. Call this after reading the body, which a caller can withhold until it is revoked.
+    pub(crate) fn require_valid(&self) -> Result<(), ApiError> {
+        if self.credential.holds() {
+            return Ok(());
+        }
+        Err(ApiError::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", "credentials have expired or been revoked"))
+    }
+
     pub(crate) fn sees_payloads(&self) -> bool {
         self.role.includes(Role::Operator)
     }
@@ -112,10 +120,12 @@ impl Caller {
         }
         let role = key.role;
         let holder = actor.clone();
-        let credential = app.credential(move |app| {
+        let stored = Credential::with_secret(key.secret_ref(name), || true);
+        let is_current = app.credential(move |app| {
             let present = keys::find(app.console.node(), &app.policy.read().keys, &holder.name);
             present.as_ref() == Some(&key) && app.entrance.admits(&holder)
         });
+        let credential = stored.and(is_current);
         (is_right && credential.holds()).then_some(Self { actor, role, proof: Proof::Key, credential })
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use primer::{Node, internal::frontend::CommandError};
+use primer_broker::access::SecretRef;
 use serde::{Deserialize, Serialize};
 
 use super::tokens::{digest, secret};
@@ -17,6 +18,14 @@ pub(crate) struct Key {
     /// True if a person has chosen the secret.
     #[serde(skip)]
     pub(crate) is_from_file: bool,
+}
+
+impl Key {
+    /// Returns a reference to the key's entry in the table, or `None` for a key from the file.
+    pub(crate) fn secret_ref(&self, name: &str) -> Option<SecretRef> {
+        let entry = serde_json::to_vec(self).ok().filter(|_| !self.is_from_file)?;
+        Some(SecretRef::new(TABLE, name, &entry))
+    }
 }
 
 /// API key.

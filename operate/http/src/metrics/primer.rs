@@ -57,7 +57,7 @@ const RULES: [Column; 9] = [
 ];
 
 /// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
-const ALARMS: [&str; 29] = [
+const ALARMS: [&str; 31] = [
     "bridge_down",
     "bridge_full",
     "bridge_refused",
@@ -80,6 +80,8 @@ const ALARMS: [&str; 29] = [
     "rule_failing",
     "rule_suspended",
     "rule_field",
+    "rule_delayed",
+    "subscription_load",
     "queue_full",
     "queue_filling",
     "queue_stalled",
@@ -145,7 +147,7 @@ fn health(all: &mut Scrape, app: &App, now: &Snapshot) {
             ("primer_memory_used_bytes", "Memory used by messages and sessions.", now.memory_bytes),
             (
                 "primer_memory_limit_bytes",
-                "Configured memory limit.",
+                "Memory available for messages and sessions: half of the memory limit.",
                 app.console.options().node.memory_bytes_max as u64,
             ),
         ],

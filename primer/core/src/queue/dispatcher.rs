@@ -11,7 +11,7 @@ use super::{
     retries::Retries,
     tracker::Tracker,
 };
-use crate::limits::LOAD_WINDOW;
+use crate::limits::{LOAD_WINDOW, WINDOW_BYTES_MIN};
 
 /// A message that can be delivered now.
 struct Ready<T> {
@@ -40,6 +40,7 @@ pub(super) struct Dispatcher<'q, T> {
     pub(super) deliveries_max: u32,
     /// See [`Queue::limit_keys`](super::Queue::limit_keys).
     pub(super) keys_bytes_max: usize,
+    pub(super) windows_bytes_max: usize,
 }
 
 impl<T: Content> Dispatcher<'_, T> {
@@ -233,6 +234,12 @@ impl<T: Content> Dispatcher<'_, T> {
             return;
         }
         *self.next_lease += 1;
+        // The group's leases are an upper bound for this window's, which saves looking it up for most messages.
+        if is_once || item.cost().saturating_mul(group.leases.len() + 1) >= WINDOW_BYTES_MIN {
+            let bytes_max = (self.windows_bytes_max / group.consumers.len()).max(WINDOW_BYTES_MIN);
+            let fitting = u32::try_from(bytes_max / item.cost().max(1)).unwrap_or(u32::MAX);
+            group.with_window(consumer, |window| window.limit_until_next(fitting));
+        }
         if !group.attempts_before.is_empty() {
             group.attempts_before.remove(&position);
         }

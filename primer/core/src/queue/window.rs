@@ -78,6 +78,8 @@ pub struct Window {
     credit: Credit,
     /// Size of an adaptive window, at least 1.
     size: u32,
+    /// Number of messages as large as the last one that fit into the consumer's memory, at least 1.
+    fitting: u32,
     /// Unanswered messages, oldest first.
     held: VecDeque<Held>,
     /// End of the oldest lease, or of the rest.
@@ -101,6 +103,7 @@ impl Window {
         Self {
             credit,
             size: 1,
+            fitting: u32::MAX,
             held: VecDeque::new(),
             deadline_ms: NEVER_MS,
             pause: None,
@@ -116,6 +119,11 @@ impl Window {
         self.credit = credit;
     }
 
+    /// Delays the next assignment until the window holds fewer than `messages`, or none.
+    pub fn limit_until_next(&mut self, messages: u32) {
+        self.fitting = messages.max(1);
+    }
+
     /// Gives a message to the consumer. With `is_isolated`, the consumer has to hold nothing else until the answer.
     /// Returns false if the consumer holds other messages, and then gives no more until the window is empty.
     pub fn assign(&mut self, now_ms: u64, assignment: Assignment, is_isolated: bool) -> bool {
@@ -127,6 +135,7 @@ impl Window {
             self.pause = Some(Pause::Draining);
             return false;
         }
+        self.fitting = u32::MAX;
         self.held.push_back(Held { assignment, given_ms: now_ms, held_then: self.len() + 1, extended_ms: 0 });
         if is_isolated {
             self.pause = Some(Pause::Isolating);
@@ -231,7 +240,7 @@ impl Window {
         }
         // One message is enough to find out whether a silent consumer is back.
         let size = if self.credit.is_adaptive || self.overdue.is_some() { self.size } else { u32::MAX };
-        size.min(self.credit.messages).saturating_sub(self.len())
+        size.min(self.credit.messages).min(self.fitting).saturating_sub(self.len())
     }
 
     /// Returns the number of messages that the consumer holds.

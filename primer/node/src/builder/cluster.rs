@@ -13,7 +13,7 @@ use crate::{
     node::Node,
     queue::definitions,
     system,
-    tls::{CLUSTER_PORT, Invitation, TlsTransport},
+    tls::{self, CLUSTER_PORT, Invitation, TlsTransport},
 };
 
 /// Settings for the cluster of a node that has not started.
@@ -28,10 +28,11 @@ impl ClusterSettings {
     /// Joins the cluster if there is one, and waits until the node knows the subscribers at the other nodes.
     pub(super) async fn join(self, node: &Node) -> Result<(), StartError> {
         let Some(invitation) = self.invitation else { return Ok(()) };
-        let Invitation { secret, seeds } = invitation.map_err(StartError::Line)?;
+        let invitation = invitation.map_err(StartError::Line)?;
+        let Invitation { secret, seeds } = tls::redeem(node, &invitation).await.map_err(StartError::Line)?;
         let address = self.bind.unwrap_or_else(|| (Ipv6Addr::UNSPECIFIED, CLUSTER_PORT).into());
         // The transport logs the strangers that it refuses.
-        let transport = TlsTransport::listen(node, address, secret, Box::new(|_, _, _| ()))
+        let transport = TlsTransport::listen(node, address, secret, Arc::default(), Box::new(|_, _, _, _| ()))
             .map_err(|source| StartError::Listen { address, source })?;
         let transport = Arc::new(transport);
         let mut options = ClusterOptions { seeds, ..self.options };

@@ -38,7 +38,7 @@ pub enum StartError {
     /// The thread that opens the store exited unexpectedly.
     #[error("failed to open data directory: {0}")]
     Opening(String),
-    /// The join string is invalid.
+    /// The join string is invalid, or the invitation in it could not be redeemed.
     #[error("failed to join cluster: {0}")]
     Line(primer_diagnostic::Diagnostic),
     /// A cluster member rejected the secret, and no other member accepted it.
@@ -65,7 +65,7 @@ impl primer_diagnostic::Hint for StartError {
             Self::Queue(error) => error.hint(),
             Self::Opening(_) => None,
             Self::Line(error) => error.hint.clone(),
-            Self::SecretRefused { .. } => Some("use the same invitation as the other cluster members".to_owned()),
+            Self::SecretRefused { .. } => Some("use the same secret as the other cluster members".to_owned()),
             Self::Listen { .. } => Some("set a different address with `Builder::cluster_bind`".to_owned()),
         }
     }
@@ -184,7 +184,8 @@ impl Builder {
     ///
     /// The join string has the form `SECRET@HOST,HOST`: a secret of at least 16 characters, followed by the addresses
     /// of one or more members. The list may include this node, so every node can use the same string. To join a cluster
-    /// of brokers, use the string printed by `primer cluster invite`.
+    /// of brokers, use the string printed by `primer cluster invite`. That string is single-use: the first start must
+    /// reach the inviting node, and later starts use the secret that was saved in the data directory.
     ///
     /// Queues, logs, shared tables and topics are shared across the cluster. This node stores replicas for other
     /// members, so it should have a [data directory](Self::data_dir).

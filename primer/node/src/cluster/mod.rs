@@ -95,7 +95,8 @@ pub type Receivers = endpoint::Receivers<Arc<Confirmation>>;
 type NodeEndpoint = Endpoint<Arc<Confirmation>>;
 
 /// Table with the part of a node in its cluster that outlives the process. The entry `term` has the number of the last
-/// start (u64, little-endian). The transport adds the node's private key, and a broker its invitation.
+/// start (u64, little-endian). The transport adds the node's private key and the secrets received for invitations,
+/// and a broker adds its join string.
 pub const OWN_TABLE: &str = "$cluster";
 
 /// Key in that table, present once the node has reached all its seeds and all members. Until then, they may have any

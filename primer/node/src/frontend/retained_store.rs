@@ -16,8 +16,12 @@ use crate::{
     store,
 };
 
-/// Approximate bytes that a message takes in the store beyond its own: key, tree and bookkeeping.
-const ENTRY_OVERHEAD_BYTES: usize = 160;
+/// Approximate bytes that a message takes in the store beyond its own and its topic's: a slot in a half-full B-tree
+/// node, the store's ticket, and the allocator's rounding. Measured with a heap profiler.
+const ENTRY_OVERHEAD_BYTES: usize = 336;
+
+/// Approximate bytes of an entry in the index of expiry times.
+const DEADLINE_BYTES: usize = 160;
 
 /// A retained message.
 #[derive(Debug, Clone)]
@@ -42,7 +46,7 @@ impl RetainedMessage {
     /// Returns the approximate bytes that a message takes in the store.
     #[must_use]
     pub fn cost_of(message: &Message) -> usize {
-        let deadline = if message.expires_at_ms() == NEVER_MS { 0 } else { ENTRY_OVERHEAD_BYTES };
+        let deadline = if message.expires_at_ms() == NEVER_MS { 0 } else { DEADLINE_BYTES };
         message.len() + 2 * message.topic().len() + ENTRY_OVERHEAD_BYTES + deadline
     }
 }

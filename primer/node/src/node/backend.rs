@@ -294,6 +294,13 @@ impl<'n> Backend<'n> {
         self.node.parts.queues.registry.names_left()
     }
 
+    /// Returns true if the fixed overhead of all queues exceeds half of the memory limit.
+    #[must_use]
+    pub fn has_many_queues(self) -> bool {
+        let queues = &self.node.parts.queues;
+        queues.registry.overhead(queues) > queues.services.budget.limit() / 2
+    }
+
     /// Removes the messages that the store [has lost](store::Store::take_lost) from all queues.
     pub fn lose(self, lost: &store::Positions) {
         queue::timers::lose(&self.node.parts.queues, lost);

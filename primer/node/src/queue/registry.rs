@@ -13,7 +13,10 @@ use hashbrown::HashMap;
 use parking_lot::{Mutex, RwLock};
 use primer_core::{
     address::is_bindable,
-    queue::name::{self, NameError},
+    queue::{
+        GroupOptions,
+        name::{self, NameError},
+    },
     trie::Trie,
 };
 
@@ -110,6 +113,10 @@ const IDLE_HANDLES: usize = 3;
 
 /// Idle queues are evicted while the fixed overhead of all queues exceeds the memory limit divided by this.
 const OVERHEAD_DIVISOR: usize = 8;
+
+/// A named group is evicted only if the creator of its queue has more queues than this. Other users' reply queues must
+/// not cost a long-lived group its claim on future messages.
+const QUEUES_PER_CREATOR: usize = 256;
 
 impl Registry {
     pub(crate) fn define(&self, pattern: &str, definition: Definition) {
@@ -318,12 +325,12 @@ impl Registry {
     }
 
     /// Evicts an empty, implicitly created queue without consumers if the node has too many queues for its memory
-    /// limit. Otherwise its idle default group would keep it allocated for the whole `group_expiry`. No message is
+    /// limit. Otherwise its only, idle group would keep it allocated for the whole `group_expiry`. No message is
     /// lost, because a queue without groups keeps new messages for its next consumer. `shared_queue` must be the
     /// caller's only handle. Returns true if the queue was evicted.
     pub(crate) fn evict_idle(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>) -> bool {
-        let queues_max = queues.services.budget.limit() / OVERHEAD_DIVISOR / QUEUE_BYTES;
-        if self.len() <= queues_max || Arc::strong_count(shared_queue) > IDLE_HANDLES {
+        let overhead_max = queues.services.budget.limit() / OVERHEAD_DIVISOR;
+        if self.overhead(queues) <= overhead_max || Arc::strong_count(shared_queue) > IDLE_HANDLES {
             return false;
         }
         let is_defined = self.patterns.read().names().any(|name| *name == *shared_queue.name);
@@ -334,9 +341,17 @@ impl Registry {
             let is_replicated = state.replicated.is_some();
             // An absent node may have consumers or messages.
             let is_uncertain = is_replicated && queues.services.lacks_members();
-            // A named group must keep its claim on future messages.
-            let has_named_group = state.machine.groups().any(|(_, group, _)| group != name::DEFAULT_GROUP);
-            if state.is_own || state.messages() > 0 || state.machine.is_paused() || has_named_group || is_uncertain {
+            let is_disposable = |group: &str, options: GroupOptions| {
+                // Each of the creator's queues holds one reference, and the creator holds another.
+                let has_many = |(creator, _): &(Arc<_>, _)| Arc::strong_count(creator) > QUEUES_PER_CREATOR + 1;
+                let is_plain = options == state.definition.group();
+                group == name::DEFAULT_GROUP || is_plain && state.begun_by.as_ref().is_some_and(has_many)
+            };
+            // With several groups, the first one to return would consume the messages that the others need.
+            let keeps_groups = state.machine.groups().nth(1).is_some()
+                || state.definition.group_expiry != Definition::default().group_expiry
+                || state.machine.groups().any(|(_, group, options)| !is_disposable(group, options));
+            if state.is_own || state.messages() > 0 || state.machine.is_paused() || keeps_groups || is_uncertain {
                 return false;
             }
             let idle = state.machine.idle_groups(queues.services.clock.steady_time()).next();
@@ -397,6 +412,11 @@ impl Registry {
     /// Returns the number of further queues that the node can have.
     pub(crate) fn names_left(&self) -> usize {
         QUEUES_MAX.saturating_sub(self.len())
+    }
+
+    /// Estimates the memory in bytes that the queues would use if they were empty. Replication doubles it.
+    pub(crate) fn overhead(&self, queues: &Queues) -> usize {
+        self.len().saturating_mul(if queues.replicator.is_on() { 2 * QUEUE_BYTES } else { QUEUE_BYTES })
     }
 
     /// Returns the number of queues.

@@ -74,6 +74,10 @@ const NOTE_BYTES: usize = 112;
 /// Divisor of the memory limit. Stored messages stay in memory as long as less than this part is in use.
 const HOT_MEMORY_PART: usize = 2;
 
+/// Divisor of the memory limit for the messages that the consumers of all queues hold. A message that waits in an inbox
+/// is not charged to the budget.
+const WINDOWS_MEMORY_PART: usize = 4;
+
 /// Bytes of stored messages that a queue may always keep in memory, unless there are many queues: as many as it reads at
 /// once.
 const HOT_BYTES_MIN: usize = 256 << 10;
@@ -747,6 +751,9 @@ impl SharedQueue {
             self.prepare_dispatch(queues, state, now_ms);
         }
         state.machine.limit_keys(queues.services.budget.limit() / KEYS_MEMORY_PART);
+        state
+            .machine
+            .limit_windows(queues.services.budget.limit() / WINDOWS_MEMORY_PART / queues.registry.len().max(1));
         state.machine.dispatch(now_ms);
         let mut held: Vec<Held> = Vec::new();
         let mut events = std::mem::take(&mut state.events);

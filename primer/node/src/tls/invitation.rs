@@ -17,7 +17,7 @@ use super::{
 /// Secret of a cluster, and addresses of its nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invitation {
-    /// Secret that all nodes of the cluster share.
+    /// Secret that all nodes of the cluster share, or a token to [`redeem`](super::redeem) for it.
     pub secret: Secret,
     /// Names or addresses of nodes, each with or without a port.
     pub seeds: Vec<String>,

@@ -16,9 +16,9 @@ use crate::{
 /// cut therefore both stay, and all nodes agree on the newest.
 const TABLE: &str = "$cluster-secrets";
 
-/// Function that hears of each node that is no member, after the node has given its proof of a secret. The arguments
-/// are the node, its address, and true if the proof holds.
-pub type Audit = Box<dyn Fn(NodeId, IpAddr, bool) + Send + Sync>;
+/// Callback for each attempt to redeem a token, and for each attempt by a non-member to authenticate with a secret. The
+/// arguments are the node, its address, whether it succeeded, and a description for the audit trail.
+pub type Audit = Box<dyn Fn(NodeId, IpAddr, bool, &str) + Send + Sync>;
 
 /// Secrets that a node accepts.
 pub(super) struct Keyring {
@@ -45,10 +45,19 @@ impl Keyring {
         secrets
     }
 
+    pub(super) fn newest(&self) -> Secret {
+        self.node().map_or_else(|| self.given.clone(), |node| newest_secret(&node, &self.given))
+    }
+
     /// Reports a node to the [`Audit`], unless it is a member.
     pub(super) fn audit(&self, other: NodeId, from: IpAddr, is_proven: bool) {
         if self.node().is_some_and(|node| !is_member(&node, other)) {
-            (self.audit)(other, from, is_proven);
+            let what = if is_proven {
+                "joined the cluster with a valid secret"
+            } else {
+                "failed to authenticate: wrong cluster secret"
+            };
+            (self.audit)(other, from, is_proven, what);
         }
     }
 

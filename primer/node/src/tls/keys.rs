@@ -63,7 +63,12 @@ impl primer_diagnostic::Hint for ShortSecret {
 pub const SECRET_CHARS_MIN: usize = 16;
 
 /// Secrets that Primer's guides and samples have shown.
-const PUBLISHED: [&str; 3] = ["a-long-random-secret", "d4uv28uefsdkybmt9tphjw3tah", "a-secret-for-one-short-trial"];
+const PUBLISHED: [&str; 4] = [
+    "a-long-random-secret",
+    "d4uv28uefsdkybmt9tphjw3tah",
+    "a-secret-for-one-short-trial",
+    "invite.k7mzq2xw9fhr4tbn6ycd3pvgse.5c1e08a7d94b36f2e7a0c8415b9d62f3",
+];
 
 /// An error returned for the example secret from Primer's documentation, which is not safe to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -142,6 +147,7 @@ impl fmt::Debug for Secret {
 #[derive(Debug)]
 pub(super) struct NodeKey {
     pub(super) node: NodeId,
+    pub(super) fingerprint: String,
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
 }
@@ -160,6 +166,7 @@ impl NodeKey {
         let private = provider.key_provider.load_private_key(private).ok()?;
         let public = private.public_key()?.as_ref().to_vec();
         let node = node_of(&public);
+        let fingerprint = fingerprint(&public);
         let certified = Arc::new(CertifiedKey::new(vec![CertificateDer::from(public)], private));
         let any = Arc::new(AnyKey(provider.signature_verification_algorithms));
         let mut client = ClientConfig::builder_with_provider(Arc::<CryptoProvider>::clone(&provider))
@@ -175,7 +182,7 @@ impl NodeKey {
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(certified)));
         client.max_fragment_size = Some(RECORD_BYTES_MAX);
         server.max_fragment_size = Some(RECORD_BYTES_MAX);
-        Some(Self { node, client: Arc::new(client), server: Arc::new(server) })
+        Some(Self { node, fingerprint, client: Arc::new(client), server: Arc::new(server) })
     }
 }
 
@@ -183,6 +190,12 @@ impl NodeKey {
 pub(super) fn node_of(public_key: &[u8]) -> NodeId {
     let hash = digest::digest(&digest::SHA256, public_key);
     NodeId(hash.as_ref().first_chunk().map_or(0, |first| u64::from_be_bytes(*first)))
+}
+
+/// Returns the first 16 bytes of the SHA-256 of `bytes`, in hexadecimal.
+pub(super) fn fingerprint(bytes: &[u8]) -> String {
+    let hash = digest::digest(&digest::SHA256, bytes);
+    format!("{:032x}", hash.as_ref().first_chunk().map_or(0, |first| u128::from_be_bytes(*first)))
 }
 
 /// Returns the value that binds a proof to a connection.

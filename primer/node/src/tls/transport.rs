@@ -18,11 +18,12 @@ use tokio::{
     task::{AbortHandle, JoinHandle},
     time::{Instant, sleep, timeout},
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 
 use super::{
     keyring::{self, Audit, Keyring},
-    keys::{NodeKey, PROOF_BYTES, Secret, binding_of, node_of},
+    keys::{NodeKey, PROOF_BYTES, Secret, binding_of, fingerprint, node_of},
+    token::{ACCEPTED, Tokens},
 };
 use crate::{
     cluster::{ACCEPT_PAUSE, NodeId, OWN_TABLE, Opening, PeerStream, Transport, hint_of},
@@ -49,7 +50,10 @@ const UNSENT_BYTES_MAX: u32 = 64 << 10;
 /// Maximum number of connections that the kernel queues for `accept`.
 const BACKLOG: i32 = 128;
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// TLS server name of a connection that only redeems a token.
+const REDEEM_NAME: &str = "invitation.primer";
 
 /// Maximum number of secrets that one dial tries. A member that has missed more rotations gets in by its own dial.
 const SECRETS_TRIED_MAX: usize = 8;
@@ -72,26 +76,33 @@ pub struct TlsTransport {
 struct Ends {
     key: NodeKey,
     keyring: Keyring,
+    tokens: Arc<Tokens>,
     /// Address on which this node listens.
     at: SocketAddr,
 }
 
 impl TlsTransport {
     /// Listens on an address with the key of a node, which is created at the first call. The task runs until the
-    /// transport is dropped.
+    /// transport is dropped. `secret` must not be a token; call [`redeem`](super::redeem) first.
     ///
     /// # Errors
     /// Fails if the address cannot be bound, or if the system gives no random bytes for a key.
     ///
     /// # Panics
     /// Panics outside of a tokio runtime.
-    pub fn listen(node: &Node, address: SocketAddr, secret: Secret, audit: Audit) -> io::Result<Self> {
+    pub fn listen(
+        node: &Node,
+        address: SocketAddr,
+        secret: Secret,
+        tokens: Arc<Tokens>,
+        audit: Audit,
+    ) -> io::Result<Self> {
         let key = key_of(node)?;
         keyring::forget_others(node, &secret).map_err(io::Error::other)?;
-        Self::bind(address, key, Keyring { given: secret, node: Arc::downgrade(&node.parts), audit })
+        Self::bind(address, key, Keyring { given: secret, node: Arc::downgrade(&node.parts), audit }, tokens)
     }
 
-    fn bind(address: SocketAddr, key: NodeKey, keyring: Keyring) -> io::Result<Self> {
+    fn bind(address: SocketAddr, key: NodeKey, keyring: Keyring, tokens: Arc<Tokens>) -> io::Result<Self> {
         let listener = listen_on(address).or_else(|error| match address {
             // A machine without IPv6.
             SocketAddr::V6(v6) if v6.ip().is_unspecified() && error.kind() != io::ErrorKind::AddrInUse => {
@@ -99,7 +110,7 @@ impl TlsTransport {
             }
             _ => Err(error),
         })?;
-        let ends = Arc::new(Ends { key, keyring, at: listener.local_addr()? });
+        let ends = Arc::new(Ends { key, keyring, tokens, at: listener.local_addr()? });
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let listening = crate::system::spawn(run(listener, Arc::clone(&ends), sender));
         Ok(Self { ends, accepted: accepted.into(), listening, refused_at: None.into() })
@@ -120,8 +131,8 @@ impl TlsTransport {
             };
             last = format!("failed to connect to a cluster node at {address}: {why}");
         }
-        let hint = "check that the other node is running, and compare the invitation with the output of \
-                    `primer cluster invite` on that node";
+        let hint = "check that the other node is running, and compare the secret with the output of \
+                    `primer cluster secret` on that node";
         Err(Diagnostic::new(last).with_hint(hint))
     }
 
@@ -202,7 +213,7 @@ fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Returns the key of a node, and creates it if the node has none.
-fn key_of(node: &Node) -> io::Result<NodeKey> {
+pub(super) fn key_of(node: &Node) -> io::Result<NodeKey> {
     let table = node.table(OWN_TABLE);
     if let Some(known) = table.get(KEY_ENTRY).and_then(|bytes| NodeKey::read(&bytes)) {
         return Ok(known);
@@ -231,7 +242,8 @@ async fn run(listener: TcpListener, ends: Arc<Ends>, accepted: mpsc::Sender<Peer
         let refusals = Arc::clone(&refusals);
         let handshake = crate::system::spawn(async move {
             match timeout(HANDSHAKE_TIMEOUT, ends.welcome(stream)).await {
-                Ok(Ok(peer)) => drop(accepted.send(peer).await),
+                Ok(Ok(Some(peer))) => drop(accepted.send(peer).await),
+                Ok(Ok(None)) => {}
                 Ok(Err(error)) => refusals.tell(address, &error),
                 Err(_) => tracing::debug!(peer = %address, "cluster handshake timed out"),
             }
@@ -286,10 +298,14 @@ impl Ends {
     }
 
     /// Carries out the handshake of a connection that another node has opened. Answers only those who know a secret.
-    async fn welcome(&self, stream: TcpStream) -> io::Result<PeerStream> {
+    /// Returns `None` if the other node only came to redeem a token.
+    async fn welcome(&self, stream: TcpStream) -> io::Result<Option<PeerStream>> {
         let (address, reached_at) = self.addresses(&stream)?;
         let from = stream.peer_addr()?.ip();
         let mut stream = TlsAcceptor::from(Arc::clone(&self.key.server)).accept(stream).await?;
+        if stream.get_ref().1.server_name() == Some(REDEEM_NAME) {
+            return self.answer_token(stream, from).await.map(|()| None);
+        }
         let (node, binding) = identify(stream.get_ref().1)?;
         let secrets = self.keyring.secrets_for(node);
         let secret = read_proof(&mut stream, &secrets, &binding, true).await;
@@ -298,7 +314,25 @@ impl Ends {
         }
         stream.write_all(&secret?.prove(&binding, false)).await?;
         stream.flush().await?;
-        Ok(PeerStream { stream: Box::new(stream), node, address, reached_at })
+        Ok(Some(PeerStream { stream: Box::new(stream), node, address, reached_at }))
+    }
+
+    /// Sends the cluster secret to a node that proves a valid token, and the reason for the rejection to any other.
+    async fn answer_token(&self, mut stream: TlsStream<TcpStream>, from: IpAddr) -> io::Result<()> {
+        let (node, binding) = identify(stream.get_ref().1)?;
+        let by = fingerprint(peer_key(stream.get_ref().1)?);
+        let mut proof = [0; PROOF_BYTES];
+        stream.read_exact(&mut proof).await?;
+        let secret = self.keyring.newest();
+        let claimed = self.tokens.claim(&binding, &proof, &by, &secret);
+        let (reply, what) = match claimed {
+            Ok(()) => ([&[ACCEPTED], secret.reveal().as_bytes()].concat(), "redeemed an invitation".to_owned()),
+            Err(rejection) => (vec![rejection as u8], format!("failed to authenticate: {}", rejection.diagnostic())),
+        };
+        (self.keyring.audit)(node, from, claimed.is_ok(), &what);
+        stream.write_all(&reply).await?;
+        stream.shutdown().await?;
+        claimed.map_err(|rejection| io::Error::new(io::ErrorKind::PermissionDenied, rejection.diagnostic()))
     }
 
     /// Returns the address of the other node, and the address at which other nodes reach this one over the same
@@ -315,10 +349,36 @@ impl Ends {
     }
 }
 
+/// Proves a token to the node at `address`, if that node's key has the `pinned` fingerprint. Returns the status byte
+/// and the rest of the reply.
+pub(super) async fn present_token(
+    key: &NodeKey,
+    address: &str,
+    token: &Secret,
+    pinned: &str,
+) -> io::Result<(u8, String)> {
+    let stream = TcpStream::connect(with_port(address)).await?;
+    let name = ServerName::try_from(REDEEM_NAME).map_err(io::Error::other)?;
+    let mut stream = TlsConnector::from(Arc::clone(&key.client)).connect(name, stream).await?;
+    if fingerprint(peer_key(stream.get_ref().1)?) != pinned {
+        return Err(io::Error::other("its key does not match the invitation"));
+    }
+    let (_, binding) = identify(stream.get_ref().1)?;
+    stream.write_all(&token.prove(&binding, true)).await?;
+    stream.flush().await?;
+    let status = stream.read_u8().await?;
+    let mut rest = String::new();
+    stream.read_to_string(&mut rest).await?;
+    Ok((status, rest))
+}
+
+fn peer_key<D>(connection: &rustls::ConnectionCommon<D>) -> io::Result<&[u8]> {
+    Ok(connection.peer_certificates().and_then(<[_]>::first).ok_or(io::ErrorKind::InvalidData)?)
+}
+
 /// Returns the node at the other end, and the value that binds proofs to the connection.
 fn identify<D>(connection: &rustls::ConnectionCommon<D>) -> io::Result<(NodeId, [u8; PROOF_BYTES])> {
-    let key = connection.peer_certificates().and_then(<[_]>::first).ok_or(io::ErrorKind::InvalidData)?;
-    Ok((node_of(key), binding_of(connection).map_err(io::Error::other)?))
+    Ok((node_of(peer_key(connection)?), binding_of(connection).map_err(io::Error::other)?))
 }
 
 /// Returns the secret that the other end has proven.
@@ -335,7 +395,7 @@ async fn read_proof<'s>(
 
 fn wrong_secret() -> io::Error {
     let why = Diagnostic::new("cluster secret mismatch")
-        .with_hint("run `primer cluster invite` on a cluster member to print the current secret");
+        .with_hint("run `primer cluster secret` on a cluster member to print the current secret");
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
@@ -358,8 +418,8 @@ mod tests {
     fn start(secret: &str) -> TlsTransport {
         let key = NodeKey::read(&NodeKey::generate().unwrap()).unwrap();
         let given = Secret::new(secret).unwrap();
-        let keyring = Keyring { given, node: std::sync::Weak::new(), audit: Box::new(|_, _, _| ()) };
-        TlsTransport::bind("127.0.0.1:0".parse().unwrap(), key, keyring).unwrap()
+        let keyring = Keyring { given, node: std::sync::Weak::new(), audit: Box::new(|_, _, _, _| ()) };
+        TlsTransport::bind("127.0.0.1:0".parse().unwrap(), key, keyring, Arc::default()).unwrap()
     }
 
     #[tokio::test]

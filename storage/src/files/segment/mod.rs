@@ -85,8 +85,8 @@ pub(crate) struct About {
     pub(crate) number: u64,
     /// Lowest sequence number in the stream of the segment. The snapshot is the state before this number.
     pub(crate) base: u64,
-    /// Number of rows in the snapshot.
-    pub(crate) parts: u32,
+    /// Number of rows in the snapshot; `None` if the segment has no snapshot and continues the previous one's deltas.
+    pub(crate) parts: Option<u32>,
     /// Incarnation of the store. Goes up by one after a start that may have lost data.
     pub(crate) incarnation: u64,
     /// Lowest free queue number. Lower numbers may have been in use and are not used again.
@@ -95,12 +95,25 @@ pub(crate) struct About {
     pub(crate) damaged: u64,
 }
 
+/// Encoded number of parts of a segment without a snapshot. Zero parts are the snapshot of an empty state.
+const NO_SNAPSHOT: u32 = u32::MAX;
+
+/// Returns an upper bound for the bytes that a snapshot with `parts` rows takes in a file.
+pub(crate) fn snapshot_bytes(parts: u32) -> u64 {
+    row_cost(BODY_BYTES_MAX) * u64::from(parts)
+}
+
 impl About {
+    /// Returns the number of rows in the snapshot, or 0 if there is no snapshot.
+    pub(crate) fn snapshot_rows(&self) -> u32 {
+        self.parts.unwrap_or(0)
+    }
+
     /// Encodes the description. The format (u8) and the salt (u64) have the same place in every version.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = vec![FORMAT];
         body.extend_from_slice(&self.salt.to_le_bytes());
-        let parts = u64::from(self.parts);
+        let parts = u64::from(self.parts.unwrap_or(NO_SNAPSHOT));
         let next_queue = u64::from(self.next_queue);
         for number in [self.number, self.base, parts, self.incarnation, next_queue, self.damaged] {
             varint::put(&mut body, number);
@@ -127,7 +140,7 @@ impl About {
                 salt,
                 number: reader.number()?,
                 base: reader.number()?,
-                parts: reader.small()?,
+                parts: Some(reader.small()?).filter(|parts| *parts != NO_SNAPSHOT),
                 incarnation: reader.number()?,
                 next_queue: reader.small()?,
                 damaged: reader.number()?,
@@ -221,10 +234,15 @@ impl Opener {
     }
 
     /// Returns the maximum length of a segment whose snapshot has `parts` rows.
-    pub(crate) fn bound(&self, parts: u32) -> u64 {
-        let needed = row_cost(BODY_BYTES_MAX).saturating_mul(u64::from(parts)).saturating_mul(PICTURE_SHARE);
+    fn bound(&self, parts: u32) -> u64 {
+        let needed = snapshot_bytes(parts) * PICTURE_SHARE;
         let fitting = (0..DOUBLINGS_EVER).map(segment_bytes).find(|bytes| *bytes >= needed);
         fitting.unwrap_or(u64::MAX).max(self.len_max)
+    }
+
+    /// Returns true if a snapshot with `parts` rows needs a longer file than the disk limit allows for a segment.
+    pub(crate) fn is_large_snapshot(&self, parts: u32) -> bool {
+        self.bound(parts) > self.len_max
     }
 
     /// Opens a file whose writes stay in memory.
@@ -265,13 +283,13 @@ impl Opener {
         rows: Rows<'_>,
         cache_bytes: usize,
     ) -> Result<(Segment, Weight), SegmentError> {
-        assert_eq!(about.parts as usize, snapshot.len(), "a segment counts the parts of its snapshot");
+        assert_eq!(about.snapshot_rows() as usize, snapshot.len(), "a segment counts the parts of its snapshot");
         let name = name_of(about.number);
         let unfinished = format!("{name}{UNFINISHED}");
         // An interrupted attempt may have left this file.
         let _ = self.disk.remove(&unfinished);
         let made = self.disk.open(&unfinished, true).map_err(|error| of_io(&error)).and_then(|file| {
-            let (handle, size) = self.database(file, Access::default(), cache_bytes, about.parts)?;
+            let (handle, size) = self.database(file, Access::default(), cache_bytes, about.snapshot_rows())?;
             let segment = Segment { about, seal: self.seal(), file: File::Open(handle), size };
             let weight = segment.begin(snapshot, rows)?;
             self.disk.rename(&unfinished, &name).and_then(|()| self.disk.sync()).map_err(SegmentError::Unsure)?;
@@ -331,7 +349,7 @@ impl Opener {
         match About::decode(body) {
             Ok(Some(about)) => {
                 let seal = Seal::new(about.salt);
-                size.bound.store(self.bound(about.parts), Relaxed);
+                size.bound.store(self.bound(about.snapshot_rows()), Relaxed);
                 Ok(Segment { about, seal, file: File::Open(database), size })
             }
             Ok(None) => Err(SegmentError::Failed("segment header is invalid".to_owned())),
@@ -570,7 +588,7 @@ impl Segment {
             let transaction = database.begin_read()?;
             let table = transaction.open_table(STATE)?;
             let mut bodies = Vec::new();
-            for part in 1..=self.about.parts {
+            for part in 1..=self.about.snapshot_rows() {
                 let row = table.get(part)?;
                 let row = row.as_ref().and_then(|row| self.seal.read(row.value(), self.about.base));
                 let body = row.filter(|row| row.kind == Kind::Snapshot).and_then(|row| snapshot_part(row.body));

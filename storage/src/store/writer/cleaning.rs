@@ -91,7 +91,8 @@ impl Cleaner {
         let room = too_large.map_or(room, |(cost, _)| room.min(cost / 2));
         let may_be = |number: &&u64| {
             let has_failed = self.clean_failures.get(number).is_some_and(|times| *times >= CLEAN_ATTEMPTS);
-            **number != stream.active_number && !has_failed && stream.ledger.cost(**number) < room
+            let has_records = **number != stream.active_number && !stream.is_kept_for_state(**number);
+            has_records && !has_failed && stream.ledger.cost(**number) < room
         };
         if let Some(suspect) = numbers.iter().filter(may_be).find(|number| stream.suspects.contains_key(number)) {
             return Some(Candidate { number: *suspect, may_wait: false });
@@ -108,7 +109,9 @@ impl Cleaner {
         // Less garbage frees no file. It is usually the consumed start of a backlog, whose rest is evicted next.
         let compacts = is_pressed && (!can_evict || garbage() >= stream.usual_segment_bytes);
         let is_worthwhile = |number: &&u64| {
-            stream.is_emptier_than(**number, SPARSE_SHARE) || (compacts && stream.garbage_in(**number) > 0)
+            stream.is_emptier_than(**number, SPARSE_SHARE)
+                || stream.has_obsolete_large_snapshot(**number)
+                || (compacts && stream.garbage_in(**number) > 0)
         };
         let worthwhile = || numbers.iter().filter(may_be).filter(is_worthwhile);
         let emptiest = worthwhile().min_by_key(|number| stream.ledger.cost(**number))?;
@@ -151,7 +154,9 @@ impl Cleaner {
                 self.clean_failures.insert(number, CLEAN_ATTEMPTS);
             }
             Ok(()) if step.next.is_none() => {
-                stream.drop_segments(&[number]);
+                if !stream.holds_state(number) {
+                    stream.drop_segments(&[number]);
+                }
                 return true;
             }
             Ok(()) => self.cleaning = step.next,

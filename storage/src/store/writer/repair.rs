@@ -1,7 +1,8 @@
 //! Repairs corruption while the store is running, and keeps the intact rows (docs/design/storage.md#corruption).
 //!
 //! 1. A read, a write or the scrub encounters a bad page, and reports the segment.
-//! 2. If the segment is active, the writer starts a new one. It then scans the file for intact rows, in steps.
+//! 2. If the state depends on the segment, the writer starts a new one with a snapshot. It then scans the file for
+//!    intact rows, in steps.
 //! 3. Reads use the index of these rows from then on.
 //! 4. Cleaning moves the live records. What the ledger then still has in the segment is lost, and the owner learns it.
 //! 5. The file goes once the owner has removed the lost messages. A start before then finds the damage again, which
@@ -59,7 +60,7 @@ impl Repairer {
         if !symptoms.need_repair() || !is_conclusive {
             return Diagnosis::Reopen;
         }
-        if number == stream.active_number && !leave_damaged(stream) {
+        if stream.holds_state(number) && !leave_damaged(stream) {
             return Diagnosis::Reopen;
         }
         if self.repair.is_some() {
@@ -135,7 +136,7 @@ fn leave_damaged(stream: &mut Stream) -> bool {
 fn use_index(stream: &mut Stream, number: u64, index: RowIndex) {
     let file = name_of(number);
     tracing::error!(file, hint = "replace the disk", "store file is corrupt; salvaging intact records");
-    let about = stream.about(number, stream.ledger.range(number).start, &[]);
+    let about = stream.about(number, stream.ledger.range(number).start, None);
     let segment = Segment::of_index(about, index);
     stream.shared.segments.write().insert(number, Arc::new(segment));
     stream.shared.symptoms.lock().entry(number).or_default().is_corrupt = true;

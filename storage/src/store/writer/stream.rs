@@ -20,7 +20,7 @@ use crate::{
         mirror::Mirror,
         queue_index::Directory,
         reserve::Reserve,
-        segment::{About, Opener, Rows, Segment, SegmentError, name_of, room_of},
+        segment::{About, Opener, Rows, Segment, SegmentError, name_of, room_of, snapshot_bytes},
         summary,
         usage::Usage,
     },
@@ -32,9 +32,9 @@ use crate::{
     },
     limits::{
         ACTIVE_CACHE_BYTES, CHECKPOINT_BYTES, GARBAGE_SHARE, JOURNAL_COMMIT_BYTES_MAX, RESERVE_SHARE_BYTES,
-        RETRY_PAUSE, ROWS_PER_SNAPSHOT_MIN, SEGMENTS_RESERVED, SPARSE_SHARE,
+        RETRY_PAUSE, ROWS_PER_LARGE_SNAPSHOT, ROWS_PER_SNAPSHOT_MIN, SEGMENTS_RESERVED, SPARSE_SHARE,
     },
-    recover::Recovered,
+    recover::{Recovered, last_snapshot},
     state::{StoreState, is_wanted, ledger::Ledger},
     stats::Cause,
     store::{
@@ -85,9 +85,13 @@ pub(crate) struct Stream {
     pub(crate) images: Vec<Arc<ImageHold<Segment>>>,
     /// Segments with damaged rows or a failed sync, and the number of damaged rows.
     pub(super) suspects: BTreeMap<u64, u64>,
-    /// Bytes that the rows of the active segment take.
+    /// Segment with the newest snapshot. Recovery replays the deltas of this segment and of all later ones.
+    snapshot_segment: u64,
+    /// Number of rows in that snapshot.
+    snapshot_parts: u32,
+    /// Bytes that the rows of the active segment take, including a snapshot unless it is large.
     pub(super) active_bytes: u64,
-    /// Value of `active_bytes` when the segment was started; 0 for a segment of an earlier process.
+    /// Part of `active_bytes` that the snapshot takes.
     begun_bytes: u64,
     /// Bytes that the largest recent commit took. Decays with every commit.
     large_commit: u64,
@@ -124,6 +128,11 @@ impl Stream {
         let Recovered { opener, segments, state, ledger, manifest, suspects, tail, .. } = recovered;
         let active = segments.last_key_value().map(|(_, segment)| Arc::clone(segment)).expect("a segment to write to");
         let active_number = active.about.number;
+        let (snapshot_segment, snapshot_parts) =
+            last_snapshot(&segments).map_or((0, 0), |about| (about.number, about.snapshot_rows()));
+        let parts = active.about.snapshot_rows();
+        // The last part is left out, because it may be almost empty.
+        let begun_bytes = if opener.is_large_snapshot(parts) { 0 } else { snapshot_bytes(parts.saturating_sub(1)) };
         // A start after damage leaves older segments open. The reopening seals them.
         let unsealed = segments.range(..active_number).filter(|(_, segment)| segment.sealed_bounds().is_none());
         unsealed.for_each(|(number, _)| shared.report_broken(*number));
@@ -154,8 +163,10 @@ impl Stream {
             usual_segment_bytes,
             images: Vec::new(),
             suspects,
-            active_bytes: recovered.active_bytes,
-            begun_bytes: 0,
+            snapshot_segment,
+            snapshot_parts,
+            active_bytes: begun_bytes + recovered.active_bytes,
+            begun_bytes,
             large_commit: 0,
             learned_room: u64::MAX,
             is_ahead: false,
@@ -325,7 +336,7 @@ impl Stream {
         }
     }
 
-    /// Starts the next segment with a snapshot of the state and a checkpoint, in one atomic commit.
+    /// Starts the next segment with a checkpoint and, if one is due, a snapshot of the state, in one atomic commit.
     fn rotate(&mut self, prepared: &mut Prepared) -> Result<(), SegmentError> {
         // An oversized or doubtful segment must be replaced, even if the store exceeds its budget until
         // the old file is removed.
@@ -333,14 +344,18 @@ impl Stream {
         if self.free_slots() == 0 && !is_oversized && !self.is_doubtful {
             return Err(SegmentError::Bound);
         }
-        self.state.note_bounds(&self.ledger);
-        let snapshot = self.state.snapshot();
+        let snapshot = self.is_snapshot_due().then(|| {
+            self.state.note_bounds(&self.ledger);
+            self.state.snapshot()
+        });
+        let parts = snapshot.as_ref().map(|snapshot| snapshot.len() as u32);
+        let snapshot = snapshot.unwrap_or_default();
         let newest = self.shared.segments.read().keys().next_back().copied().unwrap_or(0);
         let tail = Arc::clone(&self.journal.tail);
         let tail = tail.read();
         let number = newest.max(self.active_number) + 1;
         let base = tail.first_key_value().map_or(prepared.first, |(first, _)| *first);
-        let about = self.about(number, base, &snapshot);
+        let about = self.about(number, base, parts);
         if self.retry_at.is_none()
             && let Err(error) = self.active().and_then(Segment::confirm_last_commit)
         {
@@ -361,9 +376,15 @@ impl Stream {
         // The reopening seals the previous segment.
         self.shared.report_broken(std::mem::replace(&mut self.active_number, number));
         self.reopen_at = None;
-        self.mirror.follow_rotation(self.now);
         self.unlearn_room();
-        self.active_bytes = snapshot.iter().map(|body| row_cost(body.len())).sum();
+        self.active_bytes = 0;
+        if let Some(parts) = parts {
+            (self.snapshot_segment, self.snapshot_parts) = (number, parts);
+            self.mirror.follow_rotation(self.now);
+            if !self.opener.is_large_snapshot(parts) {
+                self.active_bytes = snapshot.iter().map(|body| row_cost(body.len())).sum();
+            }
+        }
         self.begun_bytes = self.active_bytes;
         self.is_superseded = false;
         self.is_doubtful = false;
@@ -375,13 +396,41 @@ impl Stream {
         Ok(())
     }
 
-    /// Returns the description of a file that begins with this snapshot.
-    pub(super) fn about(&self, number: u64, base: u64, snapshot: &[Vec<u8>]) -> About {
+    /// Returns true if the next segment needs a snapshot. A large one is rewritten only after enough rows, so that
+    /// snapshots remain a fixed share of all writes, however large the state is.
+    fn is_snapshot_due(&self) -> bool {
+        // After a failure, the deltas on disk may not add up to the state in memory.
+        let has_failed = self.is_ahead || self.is_doubtful || self.is_superseded;
+        let since_snapshot = self.ledger.segments().filter(|number| self.holds_state(*number));
+        let row_bytes: u64 = since_snapshot.map(|number| self.ledger.weight_of(number).file_bytes).sum();
+        has_failed
+            || !self.opener.is_large_snapshot(self.snapshot_parts)
+            || row_bytes >= snapshot_bytes(self.snapshot_parts) * ROWS_PER_LARGE_SNAPSHOT
+    }
+
+    /// Returns true if recovery needs the segment to rebuild the state. This is always true of the active segment.
+    pub(super) const fn holds_state(&self, number: u64) -> bool {
+        number >= self.snapshot_segment
+    }
+
+    /// Returns true if a sealed segment has no live records, and is only waiting for the next snapshot to be removed.
+    pub(super) fn is_kept_for_state(&self, number: u64) -> bool {
+        number != self.active_number && self.holds_state(number) && self.ledger.live(number).records == 0
+    }
+
+    /// Returns true if a segment has a large snapshot that a newer one has replaced.
+    pub(super) fn has_obsolete_large_snapshot(&self, number: u64) -> bool {
+        let is_large = |segment: &Arc<Segment>| self.opener.is_large_snapshot(segment.about.snapshot_rows());
+        !self.holds_state(number) && self.shared.segments.read().get(&number).is_some_and(is_large)
+    }
+
+    /// Returns the description of a file whose snapshot has `parts` rows.
+    pub(super) fn about(&self, number: u64, base: u64, parts: Option<u32>) -> About {
         About {
             salt: self.opener.salt,
             number,
             base,
-            parts: snapshot.len() as u32,
+            parts,
             incarnation: self.incarnation,
             next_queue: self.shared.next_queue().max(self.state.next_id()),
             damaged: self.suspects.values().sum(),
@@ -424,7 +473,7 @@ impl Stream {
 
     pub(super) fn write_mirror(&mut self) {
         assert!(self.may_write_mirror(), "the copy is never ahead of the other files");
-        let about = self.about(self.active_number, self.next_sequence, &[]);
+        let about = self.about(self.active_number, self.next_sequence, None);
         self.mirror.write(&self.opener, &self.state, &about, self.now);
     }
 }
@@ -453,9 +502,11 @@ impl Stream {
 
     /// Returns the bytes of rows at which the active segment is full.
     pub(super) fn rotate_at(&self) -> u64 {
-        let room = self.active.as_ref().map_or(room_of(self.opener.len_max), |segment| segment.room());
+        let room = room_of(self.opener.len_max);
+        // A segment that its snapshot alone could fill would be replaced by every commit.
+        let learned_room = self.learned_room.max(2 * self.begun_bytes);
         // Without a free slot for the next segment, the writer fills the file as far as possible.
-        if self.free_slots() == 0 { room } else { room.min(self.learned_room) }
+        if self.free_slots() == 0 { room } else { room.min(learned_room) }
     }
 
     /// Lowers the assumed capacity of a segment after a file was full earlier than its row sizes predicted: large rows
@@ -518,12 +569,14 @@ impl Stream {
     }
 
     /// Returns the bytes of the budget that no segment takes. A segment of an earlier, larger budget does not count if
-    /// evictions are allowed, because its messages need the room to move.
+    /// evictions are allowed, because its messages need the room to move. Neither does a segment that is only kept for
+    /// the state, because no eviction could free it.
     fn free_bytes(&self) -> u64 {
         let options = self.shared.options.load();
         let segments = self.shared.segments.read();
         let closed = self.shared.broken.lock().iter().filter(|number| !segments.contains_key(number)).count();
         let counted = segments.values().filter(|segment| !(options.evicts && self.is_oversized(segment)));
+        let counted = counted.filter(|segment| !self.is_kept_for_state(segment.about.number));
         // Half of the reserved segment is enough for the summaries, unless they have long indexes.
         let of_summaries = self.summary_lens.values().sum::<u64>().saturating_sub(self.opener.len_max / 2);
         let used = counted.map(|segment| self.charge(segment)).sum::<u64>() + of_summaries;
@@ -534,13 +587,23 @@ impl Stream {
     pub(super) fn charge(&self, segment: &Segment) -> u64 {
         let least =
             if segment.about.number == self.active_number { self.opener.len_max } else { self.usual_segment_bytes };
-        least.max(segment.len())
+        least.max(self.counted_len(segment))
+    }
+
+    /// Returns the length of a segment without a large snapshot.
+    fn counted_len(&self, segment: &Segment) -> u64 {
+        // A salvaged segment has lost its description, so it may have had a large snapshot.
+        let may_be_extended = segment.is_salvaged() || self.opener.is_large_snapshot(segment.about.snapshot_rows());
+        if may_be_extended && segment.len() > self.opener.len_max {
+            self.ledger.weight_of(segment.about.number).file_bytes
+        } else {
+            segment.len()
+        }
     }
 
     /// Returns true if the segment was created under a larger budget.
     pub(super) fn is_oversized(&self, segment: &Segment) -> bool {
-        let is_long = segment.len() > self.opener.len_max;
-        is_long && !segment.is_salvaged() && segment.len() > self.opener.bound(segment.about.parts)
+        !segment.is_salvaged() && self.counted_len(segment) > self.opener.len_max
     }
 
     pub(super) fn has_oversized(&self) -> bool {
@@ -647,7 +710,7 @@ impl Stream {
     /// Removes all segments without live records.
     pub(super) fn drop_dead(&mut self) {
         let segments = self.shared.segments.read();
-        let is_dead = |number: &u64| *number != self.active_number && self.ledger.live(*number).records == 0;
+        let is_dead = |number: &u64| !self.holds_state(*number) && self.ledger.live(*number).records == 0;
         let dead: Vec<u64> = segments.keys().copied().filter(is_dead).collect();
         drop(segments);
         self.drop_segments(&dead);
@@ -673,7 +736,7 @@ impl Stream {
             return;
         }
         for number in numbers {
-            assert_ne!(*number, self.active_number, "the active segment is never removed");
+            assert!(!self.holds_state(*number), "a segment that recovery needs is never removed");
             self.shared.removed_segments.fetch_add(1, Ordering::Release);
             let removed = self.shared.segments.write().remove(number);
             removed.into_iter().for_each(|segment| self.hand_to_images(&segment));

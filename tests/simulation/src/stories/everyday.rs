@@ -311,7 +311,8 @@ fn a_node_that_has_left_takes_no_publish_of_the_rest_api() {
         expiry_s: None,
         properties: PropertiesBuf::default(),
     };
-    let mut answer = world.spawn(0, |_| console.publish(&actor, &message).unwrap());
+    let credential = primer_broker::access::Credential::default();
+    let mut answer = world.spawn(0, |_| console.publish(&actor, &credential, &message).unwrap());
     assert!(world.until("an answer", |_| answer.try_recv().ok()).is_err());
 }
 

@@ -146,6 +146,22 @@ fn guesses_are_delayed_and_the_right_secret_is_not() {
     let _line = broker.wait_for_line(DELAY);
 }
 
+/// Regression: replacing a stolen secret published the will that the thief had chosen.
+#[test]
+fn new_secret_discards_will() {
+    let place = place();
+    let broker = start(&place, CONFIG);
+    let mut watcher = watch(&broker, "pumps/#");
+    for (id, change) in [("p1", "--new-secret"), ("p2", "--group pumps --group others")] {
+        let secret = add(&broker, &format!("{id} --group pumps"));
+        let will = Will::new(&format!("pumps/{id}"), id.as_bytes());
+        let mut pump = Client::open(broker.addr(), &login(id, id, &secret).will(will));
+        device(&broker, &format!("update {id} {change}"));
+        assert_eq!(pump.expect_closed(), Some(NOT_AUTHORIZED));
+    }
+    assert_eq!(watcher.recv().text(), "p2");
+}
+
 #[test]
 fn a_removed_device_leaves_no_session_no_will_and_no_presence() {
     let place = place();

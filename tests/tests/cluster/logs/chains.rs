@@ -191,9 +191,8 @@ fn a_lone_broker_grows_and_a_witness_lets_the_second_node_take_over() {
         log(node, &format!("create {name}"));
         publish_numbers(node, &format!("$log/{name}"), 0..100);
     }
-    let invitation = invite(&first);
-    json(&second, &["cluster", "join", &invitation]);
-    let witness = lone(2, &["--set", "cluster.witness=true", "--join", &invitation]);
+    json(&second, &["cluster", "join", &invite(&first)]);
+    let witness = lone(2, &["--set", "cluster.witness=true", "--join", &invite(&first)]);
     await_voters(&first, 3);
     assert_eq!(await_chain(&first, 2), [0, 1]);
     eventually("no log is lost", || log(&first, "ls")["logs"][2]["name"] == "own");

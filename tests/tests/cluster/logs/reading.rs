@@ -146,7 +146,7 @@ fn retries_and_groups_outlive_the_process() {
 #[ignore = "slow"]
 fn a_flood_at_qos_0_is_slowed_down_and_a_reader_that_stalls_loses_nothing() {
     const COUNT: u32 = 30_000;
-    let broker = Broker::with_args(&["--data", "data", "--memory-limit", "16M"]);
+    let broker = Broker::with_args(&["--data", "data", "--memory-limit", "32M"]);
     log(&broker, "create l --bind t");
     let mut reader = Client::v5(broker.addr(), "reader");
     let mut publisher = Client::v5(broker.addr(), "publisher");

@@ -12,10 +12,10 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 /// Number of messages with this payload that is certain not to fit into 8 MiB.
 const MORE_THAN_FIT: usize = 1024;
 
-/// Starts a broker with 8 MiB, and creates a persistent session whose client is offline.
+/// Starts a broker with a memory budget of 8 MiB, and creates a persistent session whose client is offline.
 fn broker_with_a_sleeper() -> Broker {
     let broker =
-        Broker::with_args(&["--memory-limit", "8M", "--set", "sys.interval=1", "--set", "sessions.overflow=reject"]);
+        Broker::with_args(&["--memory-limit", "16M", "--set", "sys.interval=1", "--set", "sessions.overflow=reject"]);
     let mut sleeper = sleeper(&broker);
     sleeper.subscribe("work", 1);
     sleeper.disconnect();
@@ -36,7 +36,7 @@ fn fill(publisher: &mut Client) -> usize {
             other => panic!("reason {other:#04x} where the memory is spent"),
         }
     }
-    panic!("{MORE_THAN_FIT} messages of 16 KiB were accepted with a memory limit of 8 MiB");
+    panic!("{MORE_THAN_FIT} messages of 16 KiB were accepted with a memory budget of 8 MiB");
 }
 
 #[test]
@@ -50,7 +50,9 @@ fn beyond_the_limit_publishers_hear_it_and_the_others_live_on() {
     assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
     publisher.publish("live", "QoS 0 needs no memory", 0);
     assert_eq!(reader.recv().text(), "QoS 0 needs no memory");
-    assert_eq!(publisher.publish("work", PAYLOAD, 2), QUOTA_EXCEEDED, "at QoS 2 too");
+    // The client that measured the stall has left, which can free just enough memory for one more message.
+    let reason = (0..2).map(|_| publisher.publish("work", PAYLOAD, 2)).find(|reason| *reason != 0);
+    assert_eq!(reason, Some(QUOTA_EXCEEDED), "at QoS 2 too");
     publisher.ping();
     assert_eq!(broker.wait(Duration::ZERO), None, "the broker runs");
 }
@@ -91,7 +93,7 @@ fn an_older_publisher_is_disconnected_rather_than_told_a_lie() {
 
 #[test]
 fn retained_messages_are_held_to_the_limit() {
-    let broker = Broker::with_args(&["--memory-limit", "8M"]);
+    let broker = Broker::with_args(&["--memory-limit", "16M"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let kept = (0..MORE_THAN_FIT).find(|n| match publisher.publish_retained(&format!("kept/{n}"), PAYLOAD, 1) {
         0x10 => false, // stored, without a subscriber
@@ -109,7 +111,7 @@ fn retained_messages_are_held_to_the_limit() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn consumers_that_do_not_read_are_held_to_the_limit() {
-    let broker = Broker::with_args(&["--memory-limit", "8M"]);
+    let broker = Broker::with_args(&["--memory-limit", "16M"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let mut deaf: Vec<Client> = (0..10).map(|n| Client::v5(broker.addr(), &format!("deaf-{n}"))).collect();
     for client in &mut deaf {
@@ -123,7 +125,7 @@ fn consumers_that_do_not_read_are_held_to_the_limit() {
         publisher.ping();
     });
     let megabytes = resident_megabytes(&broker);
-    assert!(megabytes < 24, "{megabytes} MB with a memory limit of 8 MB");
+    assert!(megabytes < 24, "{megabytes} MB with a memory budget of 8 MB");
     assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
     drop(deaf);
     let deadline = Instant::now() + Duration::from_secs(5);
@@ -136,7 +138,7 @@ fn consumers_that_do_not_read_are_held_to_the_limit() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn packets_that_never_end_are_held_to_the_limit() {
-    let broker = Broker::with_args(&["--memory-limit", "16M"]);
+    let broker = Broker::with_args(&["--memory-limit", "32M"]);
     let mut senders: Vec<Client> = (0..30).map(|n| Client::v5(broker.addr(), &format!("half-{n}"))).collect();
     let whole = wire::publish(Version::V5, "large", &vec![b'.'; 12 * 1024 * 1024]).build();
     let half = &whole[..4 * 1024 * 1024];
@@ -148,7 +150,7 @@ fn packets_that_never_end_are_held_to_the_limit() {
         }
     });
     let megabytes = resident_megabytes(&broker);
-    assert!(megabytes < 32, "{megabytes} MB with a memory limit of 16 MB");
+    assert!(megabytes < 32, "{megabytes} MB with a memory budget of 16 MB");
     assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
 }
 

@@ -13,13 +13,13 @@ use std::{
 
 use primer::Node;
 use primer_access::{
-    Accounts, Acl, AclLine, Client, DynamicSecurity, Passwords, Reading, Rights, Scratch, acl::Access, fingerprint,
+    Accounts, Acl, AclLine, Client, DynamicSecurity, Passwords, Reading, Rights, acl::Access, fingerprint,
     limits::FILE_BYTES_MAX,
 };
 use primer_mqtt::{ReasonCode, auth::scram::Credentials};
 
 use super::{AccessError, AccessFiles, AccessOptions};
-use crate::access::{Action, Attempt, AuthDecision, Authority, Identity, Scope};
+use crate::access::{Action, Attempt, AuthDecision, Authority, Identity, Scope, SecretRef};
 
 /// Fingerprints of files, by a name for the operator. `None` stands for a file that is not configured.
 pub(crate) type Fingerprints = BTreeMap<String, Option<String>>;
@@ -158,10 +158,10 @@ impl Realm {
         self.security_of(username).map_or_else(|| self.knows(username), |file| file.admits(username, client_id))
     }
 
-    pub(super) fn is_right(&self, username: &str, password: &[u8], scratch: &mut Scratch) -> bool {
+    pub(super) fn is_right(&self, username: &str, password: &[u8]) -> bool {
         // Each name takes the time of all checks, so that clients cannot find out which names exist.
-        let by_passwords = self.passwords.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
-        let by_security = self.security.as_ref().is_some_and(|file| file.verify_in(username, password, scratch));
+        let by_passwords = self.passwords.as_ref().is_some_and(|file| file.verify(username, password));
+        let by_security = self.security.as_ref().is_some_and(|file| file.verify(username, password));
         let listed = self.users.get(username);
         let by_list = listed.or_else(|| self.users.values().next()).is_some_and(|one| one.verify(password));
         match (listed, self.security_of(username)) {
@@ -181,6 +181,16 @@ impl Realm {
             None => self.passwords.as_ref()?.hash_of(username),
         };
         Some(fingerprint(hash?.to_string().as_bytes()))
+    }
+
+    /// Returns a reference to the password of a user that is managed with `primer user`.
+    ///
+    /// Configured users have none, because the same password may be salted differently on each node and at each start.
+    pub(super) fn account_secret(&self, username: &str) -> Option<SecretRef> {
+        let is_configured = self.users_file.is_some() || self.users.contains_key(username);
+        let hash = self.accounts.as_ref().filter(|_| !is_configured)?.users.hash_of(username)?;
+        let key = primer_access::accounts::user_key(username);
+        Some(SecretRef::new(crate::access::ACCOUNTS_TABLE, &key, hash.to_string().as_bytes()))
     }
 
     pub(super) fn has_signed(&self, password: &[u8]) -> bool {

@@ -282,10 +282,11 @@ impl Console {
     pub fn publish(
         &self,
         actor: &Actor,
+        credential: &access::Credential,
         message: &Outgoing,
     ) -> Result<impl Future<Output = Result<bool, PublishError>> + Send + use<>, PublishError> {
         let hub = Arc::clone(&self.hub);
-        let identity = Arc::new(actor.identity());
+        let identity = Arc::new(Identity { credential: credential.clone(), ..actor.identity() });
         self.check(&identity, message)?;
         let incoming = Incoming {
             topic: TopicRef::Packet(&message.topic),
@@ -583,6 +584,7 @@ impl Console {
         let mut state = session.lock();
         if state.has_ended() {
             // The session has ended meanwhile, perhaps without seeing the new route and charge.
+            subscribe::remove(&hub.plane, &mut state, whole);
             drop((state.end(hub), state));
             subscribe::unroute(&hub.plane, &session, &[whole]);
             return Err(SessionError::Unknown);

@@ -17,6 +17,7 @@ use crate::{
     lifecycle::events,
     listener::{Acceptor, accept},
     options::{Bind, ListenerOptions, TlsOptions, WebSocketOptions},
+    session::reserve::OPERATOR_FILES,
     transport::{
         Tls, TlsError, WebSocket,
         origin::{Listener, Origin},
@@ -58,6 +59,12 @@ impl WebListener {
         crate::listener::bind::bind_tcp(self.address)
     }
 
+    /// Frees a spare file descriptor for an HTTP connection. Returns false if none is available.
+    #[must_use]
+    pub fn close_spare_file(&self) -> bool {
+        self.acceptor.hub.reserve.close_spare_file(OPERATOR_FILES)
+    }
+
     /// Returns the TLS configuration.
     #[must_use]
     pub fn tls(&self) -> Option<&Tls> {
@@ -79,7 +86,7 @@ impl WebListener {
     /// limits the time.
     pub async fn check_password(&self, actor: &Actor, password: &str) -> Option<Credential> {
         let hub = Arc::clone(&self.acceptor.hub);
-        let credential = hub.access.authenticator.credential(NAME, Some(&actor.name), &[]);
+        let credential = self.password_credential(&actor.name);
         let identity =
             Identity { client_id: NO_CLIENT.into(), allow_anonymous: Some(false), credential, ..actor.as_user() };
         let authenticator = Arc::clone(&self.acceptor.hub.access.authenticator);
@@ -107,7 +114,14 @@ impl WebListener {
         .await
         .unwrap_or(false);
         self.end_turn(turn, actor, is_right);
-        is_right.then(|| Credential::new(move || hub.access.revocation(&identity).is_none()))
+        let secret = identity.credential.secret().cloned();
+        is_right.then(|| Credential::with_secret(secret, move || hub.access.revocation(&identity).is_none()))
+    }
+
+    /// Returns a credential that is valid until the user's current password is changed or removed.
+    #[must_use]
+    pub fn password_credential(&self, user: &str) -> Credential {
+        self.acceptor.hub.access.authenticator.credential(NAME, Some(user), &[])
     }
 
     /// Delays the answer to a checked secret by the broker's limits on guesses. The caller limits the time.

@@ -33,6 +33,7 @@ use crate::{
         },
         packets::list,
     },
+    limits::cut,
     session::hub::{Hub, Plane},
     sys,
 };
@@ -82,7 +83,9 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     let limit = hub.plane.budget.limit();
     // Backlogs in memory are trimmed from about two thirds on.
     if used > limit / 2 {
-        let text = format!("memory usage is high: {} of {} MiB", used >> 20, limit >> 20);
+        let largest = hub.tenants.largest().filter(|(_, bytes)| *bytes > used / 2);
+        let culprit = largest.map(|(user, _)| format!(", mostly in sessions of {user}")).unwrap_or_default();
+        let text = format!("memory usage is high: {} of the {} MiB budget{culprit}", used >> 20, limit >> 20);
         all.push(Finding::new(
             Warning,
             "memory",
@@ -105,6 +108,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     all.extend(of_component(&hub.plane, "device").await.unwrap_or_default());
     all.extend(hub.plane.node.log_infos().iter().flat_map(of_log));
     let now_ms = hub.plane.clock.now_ms();
+    all.extend(hub.diagnostics.subscription_load.raised_since(now_ms.saturating_sub(RECENT_MS)));
     let mut recent = hub.diagnostics.incidents.last(usize::MAX, |one| one.is_within(RECENT_MS, now_ms));
     all.extend(of_losses(&recent));
     recent.sort_by(|a, b| a.incident.client.cmp(&b.incident.client));
@@ -259,7 +263,22 @@ async fn of_rules(plane: &Plane) -> Option<Vec<Finding>> {
     let mut alarms = Vec::from_iter(problems["suspended"].as_array()?.iter().filter_map(suspended));
     alarms.extend(problems["failing"].as_array()?.iter().filter_map(failing));
     alarms.extend(problems["misspelled_fields"].as_array()?.iter().filter_map(misspelled));
+    alarms.extend(problems["delayed"].as_array()?.iter().filter_map(of_delayed_rule));
     Some(alarms)
+}
+
+fn of_delayed_rule(delayed: &Value) -> Option<Finding> {
+    let rule = delayed["rule"].as_str()?;
+    let sender = match (delayed["client"].as_str().map(cut), delayed["user"].as_str().map(cut)) {
+        (Some(client), Some(user)) => format!("client {client:?} of user {user:?}"),
+        (Some(client), None) => format!("client {client:?}"),
+        (None, Some(user)) => format!("user {user:?}"),
+        (None, None) => "anonymous publishers".to_owned(),
+    };
+    let delay = span(delayed["delay_ms"].as_u64()?);
+    let text = format!("rule {rule:?} is busy with messages from {sender}; another sender's message waited {delay}");
+    let hint = "fix or ban the sender, set `mqtt.max_byte_rate`, or handle urgent topics in a separate rule";
+    Some(Finding { rule: Some(rule.to_owned()), ..Finding::new(Warning, "rule_delayed", text, hint) })
 }
 
 async fn of_component(plane: &Plane, name: &str) -> Option<Vec<Finding>> {
@@ -302,25 +321,26 @@ fn of_blocked_key(queue: &QueueRow) -> Option<Finding> {
 
 fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
     let QueueRow { name, messages, consumers, leased, .. } = queue;
+    let quoted = primer_diagnostic::escape::shell_word(name);
     if name.starts_with(DEAD) {
         let text = format!("queue {name:?} contains {}", count_of(*messages, "dead letter"));
-        let hint = format!("run `primer queue browse '{name}'` to inspect them");
+        let hint = format!("run `primer queue browse {quoted}` to inspect them");
         return (*messages > 0).then(|| Finding::new(Warning, "dead_letters", text, hint));
     }
     if name.starts_with("bridge/") && !queue.is_paused {
         return None; // bridges have alarms of their own
     }
     let (cause, hint) = match consumers {
-        _ if queue.is_paused => ("delivery is paused".to_owned(), format!("run `primer queue resume '{name}'`")),
+        _ if queue.is_paused => ("delivery is paused".to_owned(), format!("run `primer queue resume {quoted}`")),
         0 if name.starts_with(OF_RULES) => ("its rule is not running".to_owned(), "run `primer rule ls`".to_owned()),
         0 => ("no consumers are connected".to_owned(), "start a consumer".to_owned()),
         _ if let Some(group) = &queue.unattended => (
             format!("group {group:?} has no consumers"),
-            format!("start a consumer, or delete the group with `primer queue group rm '{name}' GROUP`"),
+            format!("start a consumer, or delete the group with `primer queue group rm {quoted} GROUP`"),
         ),
         _ => (
             format!("{leased} unacknowledged, {} acknowledged per second", (queue.out_rate * 10.0).round() / 10.0),
-            format!("add consumers, or find the slow group with `primer queue group ls '{name}'`"),
+            format!("add consumers, or find the slow group with `primer queue group ls {quoted}`"),
         ),
     };
     let (severity, kind, state) = match queue.full_in_ms {

@@ -538,7 +538,7 @@ impl Inquiry<'_> {
             let ready = stats.map_or(0, |stats| stats.ready());
             match stats.map(|stats| stats.consumers) {
                 _ if info.is_paused => {
-                    let hint = format!("run `primer queue resume '{name}'`");
+                    let hint = format!("run `primer queue resume {}`", primer_diagnostic::escape::shell_word(name));
                     self.add(Fault, "queue", format!("queue {name:?} is paused"), &hint)?;
                 }
                 None => self.add(Fault, "queue", "consumer group was deleted", "subscribe again")?,

@@ -65,6 +65,15 @@ impl Filters {
         }
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &str> {
+        let (one, many) = match self {
+            Self::None => (None, None),
+            Self::One(filter, _) => (Some(filter), None),
+            Self::Many(filters) => (None, Some(filters.keys())),
+        };
+        one.into_iter().chain(many.into_iter().flatten()).map(|filter| &**filter)
+    }
+
     /// Returns true if `is` returns true for any of the filters.
     pub(crate) fn any(&self, mut is: impl FnMut(&str) -> bool) -> bool {
         match self {

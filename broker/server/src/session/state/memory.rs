@@ -2,6 +2,7 @@
 
 use primer::internal::frontend::{Budget, Charge};
 
+use super::filters::Filters;
 use crate::{
     access::Identity,
     session::user_budget::{TenantAccount, Tenants},
@@ -16,8 +17,8 @@ pub(crate) struct MemoryAccount {
 
 impl MemoryAccount {
     /// Moves the session to the tenant of a client.
-    pub(crate) fn join(&mut self, tenants: &Tenants, identity: &Identity) {
-        self.account.join(tenants, identity);
+    pub(crate) fn join(&mut self, tenants: &Tenants, identity: &Identity, filters: &Filters) {
+        self.account.join(tenants, identity, filters.iter());
     }
 
     /// Sets the number of bytes that the session uses.

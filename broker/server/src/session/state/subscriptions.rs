@@ -16,6 +16,7 @@ use crate::{
     session::{
         hub::{Hub, Plane},
         subscription_rights::{is_routed, split},
+        user_budget::TenantAccount,
     },
     settings::Settings,
 };
@@ -39,23 +40,24 @@ pub(super) struct Subscriber<'s> {
 }
 
 impl Subscriptions {
-    /// Adds a filter, unless the session has it.
-    pub(crate) fn insert(&mut self, whole: &str) {
+    pub(super) fn insert(&mut self, account: &TenantAccount, whole: &str) {
         if self.filters.insert(whole) {
             self.bytes += cost(whole);
+            account.add_filter(whole);
         }
     }
 
     /// Removes a filter and its routes.
-    pub(crate) fn remove(&mut self, plane: &Plane, whole: &str) {
+    pub(crate) fn remove(&mut self, plane: &Plane, account: &TenantAccount, whole: &str) {
         self.replace_announcement(plane, whole, &Announcement::default());
         if self.filters.remove(whole) {
             self.bytes -= cost(whole);
+            account.remove_filter(whole);
         }
     }
 
-    /// Removes and returns the filters of a session that has ended.
-    pub(crate) fn take(&mut self) -> impl Iterator<Item = Box<str>> + use<> {
+    pub(super) fn take(&mut self, account: &TenantAccount) -> impl Iterator<Item = Box<str>> + use<> {
+        self.filters.iter().for_each(|whole| account.remove_filter(whole));
         self.filters.take()
     }
 

@@ -1,0 +1,129 @@
+//! Publishes and acknowledgments of a connection that wait for the store, and the backpressure that this causes.
+
+use std::sync::Arc;
+
+use primer::internal::{frontend::NodeStorage, storage::CommitId};
+use primer_core::{commit::Accepted, pending::Decided};
+use primer_mqtt::ReasonCode;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::timeout,
+};
+
+use super::Connection;
+use crate::{
+    limits::STORE_TIMEOUT,
+    publish::{batch::Batch, pipeline},
+    session::{SessionState, disconnect_reason::Ending},
+    subscription::retained_replay,
+};
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Submits the batch to the store. Acknowledgements that depend on the commit wait in `awaiting`.
+    pub(super) fn submit(&mut self, batch: &mut Batch<'_>) {
+        let Some((commit, acks)) = batch.submit(&self.hub) else { return };
+        self.activity.is_unthrottled = acks.is_empty() || commit == CommitId::NOW;
+        if !acks.is_empty() {
+            self.activity.awaiting.add(commit, acks);
+        }
+    }
+
+    /// Writes the acknowledgements of publishes whose commits have ended, and releases the packets held for
+    /// these commits.
+    pub(super) fn take_durable(&mut self) -> Result<(), Ending> {
+        if self.activity.awaiting.is_empty() && self.queue.is_none() {
+            return Ok(());
+        }
+        let hub = Arc::clone(&self.hub);
+        let Some(storage) = hub.plane.storage() else { return Ok(()) };
+        let has_acks = self.count_durable(storage);
+        if has_acks {
+            self.note_answer();
+        } else if self.queue.is_none() {
+            return Ok(());
+        }
+        let mut guard = self.session.lock();
+        let state = &mut *guard;
+        let settled = if has_acks {
+            state.ensure_buffer();
+            pipeline::write_acks(&hub, &mut self.activity.acks, state)
+        } else {
+            Ok(())
+        };
+        let could_replay = retained_replay::can_advance(state);
+        let released = match &mut state.durable {
+            Some(durable) => durable.release(storage, &mut state.active.outbox),
+            None => Ok(()),
+        };
+        let can_resume_replay = !could_replay && retained_replay::can_advance(state);
+        drop(guard);
+        settled.map_err(|violation| self.violated(&violation))?;
+        released.map_err(|why| Ending::told(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))?;
+        if can_resume_replay {
+            self.replay_retained();
+        }
+        Ok(())
+    }
+
+    /// Records the time of answers from the store or from other nodes.
+    pub(super) fn note_answer(&mut self) {
+        if let Some(pattern) = &mut self.pattern {
+            pattern.on_answer(self.hub.plane.clock.now_ms());
+        }
+    }
+
+    /// Applies the results of ended commits to the waiting acknowledgements. Returns true if there were any.
+    fn count_durable(&mut self, storage: &NodeStorage) -> bool {
+        let mut has_some = false;
+        while let Some(Decided { commit, value: acks, result }) = self.activity.awaiting.take_decided(storage) {
+            if result.is_err() {
+                self.hub.uncommitted.take_back_remembered(storage);
+            }
+            for ack in acks {
+                // One proof for each publish. The outcome of an ended commit never changes.
+                if let Some(answer) = Accepted::by(storage, commit) {
+                    self.activity.acks.answer(ack, answer);
+                    has_some = true;
+                }
+            }
+        }
+        has_some
+    }
+
+    /// Returns true if reading from the client must pause until the store has caught up.
+    pub(super) fn is_ahead_of_the_store(&self) -> bool {
+        let plane = &self.hub.plane;
+        // An unwritten message takes memory in each of its destinations, which can be far more than its record takes.
+        let lacks_memory = || plane.budget.used() > plane.budget.limit() / 2;
+        !self.activity.awaiting.is_empty()
+            && (lacks_memory() || plane.storage().is_some_and(|storage| storage.store().is_congested()))
+    }
+
+    /// Returns the first commit that the connection or its session waits for.
+    pub(super) fn waits_for(&self, state: &SessionState) -> Option<CommitId> {
+        if self.activity.awaiting.is_empty() && state.durable.is_none() {
+            return None;
+        }
+        let mine = self.activity.awaiting.first();
+        let of_session = state.durable.as_ref().and_then(|durable| durable.first_awaited());
+        mine.into_iter().chain(of_session).min()
+    }
+
+    /// Waits for the store's answer to the last publishes of an ending connection. The next connection then finds a
+    /// session without open publishes.
+    pub(super) async fn await_store(&mut self) {
+        let hub = Arc::clone(&self.hub);
+        let (Some(commit), Some(storage)) = (self.activity.awaiting.last(), hub.plane.storage()) else { return };
+        // The connection ends even without the answer.
+        tokio::select! {
+            biased;
+            _ = timeout(STORE_TIMEOUT, storage.store().ended(commit)) => {}
+            () = storage.hung() => {}
+        }
+        if self.count_durable(storage) {
+            let mut guard = self.session.lock();
+            // The connection is ending, so that a refusal needs no DISCONNECT.
+            let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
+        }
+    }
+}

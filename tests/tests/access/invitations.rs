@@ -1,0 +1,128 @@
+//! Cluster invitations are single-use and short-lived.
+
+use std::{
+    process::{Child, Stdio},
+    time::Duration,
+};
+
+use primer_harness::{
+    Broker, Launch, eventually,
+    port::free_port,
+    program,
+    ran::{self, against},
+};
+
+use super::{init::site_with, place::Place};
+
+/// Starts a site made by `primer init`. Returns it with its cluster address.
+fn site(place: &Place) -> (Broker, String) {
+    let address = format!("127.0.0.1:{}", free_port());
+    (site_with(place, &format!("[cluster]\nbind = {address:?}\n")), address)
+}
+
+fn join_string(node: &Broker, command: &str) -> String {
+    against(node, &format!("cluster {command} --json")).json()["join"].as_str().expect("a join string").to_owned()
+}
+
+fn spawn_init(place: &Place, join: &str) -> Child {
+    let mut command = program::command();
+    command.args(["init", &place.path("."), "--join", join]);
+    command.env("PRIMER_CLUSTER__BIND", format!("127.0.0.1:{}", free_port()));
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts")
+}
+
+fn launch(join: &str) -> Launch {
+    let bind = format!("127.0.0.1:{}", free_port());
+    Launch::new().args(&["--data", "data", "--node", "new", "--cluster-bind", &bind, "--join", join])
+}
+
+#[track_caller]
+fn assert_rejected(join: &str, words: &[&str]) {
+    let output = launch(join).refusal();
+    assert!(words.iter().all(|word| output.contains(word)), "no {words:?}: {output}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn invitation_admits_one_of_two_racing_nodes() {
+    let place = Place::new();
+    let (first, _) = site(&place);
+    let join = join_string(&first, "invite");
+    let places = [Place::new(), Place::new()];
+    let mut results = places.each_ref().map(|place| spawn_init(place, &join)).map(ran::end);
+    results.sort_by_key(|result| result.code);
+    results[0].said(0, &[]);
+    results[1].failed(1, &["already used by another node", "hint: run `primer cluster invite`"]);
+
+    let secret = join_string(&first, "secret");
+    assert!(!join.contains(secret.split_once('@').expect("SECRET@HOST").0));
+    let audit = against(&first, "audit");
+    audit.printed(0, &["redeemed an invitation", "already used"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn node_restarts_with_used_invitation() {
+    let place = Place::new();
+    let (mut first, _) = site(&place);
+    let join = join_string(&first, "invite");
+    let mut second = launch(&join).start();
+    let _line = second.wait_for_line("user accounts are in sync with the cluster");
+    let unused = join_string(&first, "invite");
+
+    second.kill9();
+    first.kill9();
+    second.start_again();
+    first.start_again();
+    eventually("the nodes reconnect", || against(&second, "cluster ready").code == Some(0));
+    for revoked in [join, unused] {
+        assert_rejected(&revoked, &["invalid or was revoked", "restarting the inviting node"]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn interrupted_init_resumes_with_same_invitation() {
+    let (place, new) = (Place::new(), Place::new());
+    let (first, _) = site(&place);
+    let join = join_string(&first, "invite");
+    // The cluster port is opened after the invitation has been redeemed.
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let mut command = program::command();
+    command.args(["init", &new.path("."), "--join", &join]);
+    command.env("PRIMER_CLUSTER__BIND", taken.local_addr().expect("an address").to_string());
+    assert!(!command.output().expect("the program runs").status.success());
+
+    assert_rejected(&join, &["already used"]);
+    ran::end(spawn_init(&new, &join)).said(0, &[]);
+    assert_eq!(new.read("ca.crt"), place.read("ca.crt"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn invitation_is_rejected_after_expiry_or_rotation() {
+    let place = Place::new();
+    let (first, _) = site(&place);
+    let before_rotation = join_string(&first, "invite");
+    against(&first, "cluster rotate").printed(0, &["primer cluster secret"]);
+    assert_rejected(&before_rotation, &["invalid or was revoked"]);
+
+    let short_lived = join_string(&first, "invite --for 1s");
+    std::thread::sleep(Duration::from_secs(1));
+    assert_rejected(&short_lived, &["invitation has expired", "hint: run `primer cluster invite`"]);
+    against(&first, "cluster invite --for 2d").failed(1, &["at most 1 d", "primer cluster secret"]);
+}
+
+/// An attacker who knows an invitation and controls the address in it must not be able to adopt the new node.
+#[test]
+#[ignore = "slow"]
+fn new_node_rejects_impostor_that_knows_invitation() {
+    let (place, other) = (Place::new(), Place::new());
+    let (first, _) = site(&place);
+    let join = join_string(&first, "invite");
+    let token = join.split_once('@').expect("TOKEN@HOST").0;
+    let (impostor, address) = site(&other);
+    join_string(&impostor, "invite");
+    assert_rejected(&format!("{token}@{address}"), &["key does not match the invitation"]);
+    ran::end(spawn_init(&Place::new(), &join)).said(0, &[]);
+}

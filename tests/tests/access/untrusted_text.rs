@@ -1,0 +1,66 @@
+//! Text that a device controls, on its way to an operator's terminal, log or shell.
+
+use std::process::Stdio;
+
+use primer_harness::{
+    Broker, Client, eventually, peers, program,
+    ran::{self, against},
+};
+
+use super::{
+    init::{add_user, site_with},
+    login::login,
+    place::Place,
+};
+
+/// Overwrites the clipboard (OSC 52), returns to the start of the line and reverses the text that follows.
+const HOSTILE: &str = "\x1b]52;c;aWQ=\x07\r\u{9b}\u{202e}";
+const ESCAPED: &str = r"\u001b]52;c;aWQ=\u0007\r\u009b\u202e";
+
+fn site_with_device(place: &Place, client_id: &str) -> (Broker, Client) {
+    let broker = site_with(place, "");
+    add_user(&broker, &["app", "--permissions", "app"]).text();
+    let device = Client::open(broker.addr(), &login(client_id, "app", "secret"));
+    (broker, device)
+}
+
+fn on_terminal(broker: &Broker, words: &str) -> String {
+    let line = format!("{:?} {words} -p {}", program::command().get_program().to_string_lossy(), broker.port());
+    let mut script = peers::command("script");
+    script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = script.spawn().expect("script is installed");
+    let _keyboard = child.stdin.take();
+    ran::end(child).stdout
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow"]
+fn payloads_are_escaped_on_terminal_only() {
+    let place = Place::new();
+    let (broker, mut device) = site_with_device(&place, "device");
+    against(&broker, "queue create jobs --bind a").text();
+    let port = broker.port().to_string();
+    ran::run(&["pub", "-p", &port, "-u", "app", "-P", "secret", "-t", "a", "-q1", "-r", "-m", HOSTILE], b"").text();
+    assert_eq!(device.publish("a", HOSTILE, 1), 0);
+    for command in ["sub -u app -P secret -t a -C 1", "queue get jobs"] {
+        assert_eq!(on_terminal(&broker, command).trim_end(), ESCAPED, "{command}");
+        assert_eq!(against(&broker, command).text(), format!("{HOSTILE}\n"), "{command}");
+    }
+}
+
+/// Regression: an operator who pasted the hint ran a command that the device had chosen.
+#[test]
+#[ignore = "slow"]
+fn hints_quote_device_chosen_names() {
+    let place = Place::new();
+    let (broker, mut device) = site_with_device(&place, "a;id");
+    against(&broker, "device update a;id --new-secret").failed(1, &["`primer device create 'a;id'`"]);
+
+    assert_eq!(device.publish("$queue/b';id;'", "job", 1), 0);
+    against(&broker, "queue get b';id;' --reject").text();
+    against(&broker, "queue pause b';id;'").printed(0, &[r"`primer queue resume 'b'\'';id;'\'''`"]);
+    eventually("the alarm quotes the queue name", || {
+        against(&broker, "status").stdout.contains(r"`primer queue browse '$dead/b'\'';id;'\'''`")
+    });
+}
