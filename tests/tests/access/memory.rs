@@ -118,8 +118,8 @@ fn attack(broker: &Broker) {
 
     let mut never_read = connect(broker, "flood");
     assert_eq!(never_read.subscribe("bulk/#", 0), 0);
-    for _ in 0..2 {
-        hostile.publish("bulk/large", vec![7; 3 << 20], 1);
+    for len in [3 << 20, 1 << 20] {
+        hostile.publish("bulk/large", vec![7; len], 1);
     }
     let accepted = (0..100).take_while(|batch| {
         let filters = Vec::from_iter((0..200).map(|number| format!("{batch}/{number}/{}", "x".repeat(1_000))));

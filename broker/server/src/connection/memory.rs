@@ -31,8 +31,8 @@ pub(super) struct MemoryWait {
     retry: Pin<Box<Sleep>>,
 }
 
-/// Returns the memory that is set aside for one copy of a packet. The cap lets a packet pass even if the memory limit is
-/// too low for its size.
+/// Returns the memory that is set aside for one copy of a packet. The cap lets a packet pass even if the memory limit
+/// is too low for its size.
 fn copy_bytes(budget: &Budget, packet_bytes: usize) -> usize {
     if packet_bytes > READ_BUFFER_BYTES { packet_bytes.min(budget.limit() / 8) } else { 0 }
 }
@@ -100,10 +100,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         let free = charges.tenant.room(budget);
         let (now_ms, copy) = (self.hub.plane.clock.now_ms(), copy_bytes(budget, bytes));
-        // Recent packets count twice more, which limits a burst to a third of the free memory. If a burst could take all
-        // of it, other publishes would be rejected, and backlogs trimmed.
+        // A burst can take about a third of the free memory. If it could take all of it, other publishes would be
+        // rejected, and backlogs trimmed.
         let recent = self.hub.recent_packets.bytes(now_ms);
-        if free <= bytes + 2 * copy + 2 * recent && bytes < budget.limit() {
+        let margin = if recent > 0 { copy + 2 * recent } else { 0 };
+        if free <= bytes + copy + margin && bytes < budget.limit() {
             ready!(self.poll_wait(cx));
         }
         if free > bytes {
