@@ -11,7 +11,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::{Delivery, Table};
+use primer::{
+    Delivery, Table,
+    internal::frontend::{DefinitionFile, DefinitionKind},
+};
 use primer_broker::{
     access::Identity,
     bridging::{Bridging, OutletState},
@@ -37,7 +40,8 @@ use crate::{
 /// Shared table. The key `NAME` has the definition of a bridge, and the keys `NAME/...` have further state.
 pub(crate) const TABLE: &str = "$bridges";
 
-const CLIENT_ID: &str = "client_id";
+/// Key of the site ID, which is the first part of default client IDs. It outlives the bridges.
+const SITE_ID: &str = "/site";
 /// Part of the lasting state: true once the bridge has been connected.
 const MET: &str = "met";
 /// Part of the lasting state: the time at which the remote has last lost the session, in seconds since 1970.
@@ -115,8 +119,29 @@ pub(crate) struct Bridge {
     pub(crate) copy_at: Mutex<Option<Instant>>,
     /// True if this broker has a further bridge to a broker, by which a message could return or arrive twice.
     pub(crate) has_sibling: AtomicBool,
+    /// ID that the site gets if it has none yet.
+    new_site_id: String,
     /// Wakes the supervisor.
     changed: Arc<Notify>,
+}
+
+/// Services that all bridges of a broker use.
+#[derive(Clone)]
+pub(crate) struct BridgeServices {
+    pub(crate) broker: Bridging,
+    pub(crate) dialer: Dialer,
+    /// Seed of the pauses between attempts.
+    pub(crate) seed: u64,
+    /// Wakes the task that ticks the supervisors.
+    pub(crate) changed: Arc<Notify>,
+}
+
+/// Returns the ID that the site gets if it has none yet. Sites that are flashed from one image share their hostname,
+/// so a suffix is added.
+fn new_site_id(BridgeServices { broker, seed, .. }: &BridgeServices) -> String {
+    // Without a data directory, a random suffix would change at each start.
+    let suffix = if broker.node().backend().storage().is_some() { *seed } else { broker.machine_fingerprint() };
+    format!("{}-{:08x}", host_name(), suffix as u32)
 }
 
 /// Returns the pause after a replay of so many retained messages, in either direction; `None` after a small one.
@@ -126,10 +151,11 @@ pub(crate) fn pause_after(topics: usize) -> Option<Duration> {
 }
 
 impl Bridge {
-    pub(crate) fn new(name: &str, broker: &Bridging, orders: Orders, dialer: Dialer, changed: Arc<Notify>) -> Self {
+    pub(crate) fn new(name: &str, around: &BridgeServices, orders: Orders) -> Self {
+        let BridgeServices { broker, dialer, changed, .. } = around.clone();
         Self {
             name: name.to_owned(),
-            broker: broker.clone(),
+            broker,
             identity: Bridging::identity(name),
             outlet: Arc::default(),
             dialer,
@@ -143,6 +169,7 @@ impl Bridge {
             wants_copy: AtomicBool::new(false),
             copy_at: Mutex::default(),
             has_sibling: AtomicBool::new(false),
+            new_site_id: new_site_id(around),
             changed,
         }
     }
@@ -152,19 +179,27 @@ impl Bridge {
         tracing::error_span!(parent: None, "bridge", bridge = self.name)
     }
 
-    /// Returns the client identifier of a connection. The nodes of a cluster share the default.
+    /// Returns the file that defines this bridge, if any.
+    pub(crate) fn definition_file(&self) -> Option<DefinitionFile> {
+        let files = self.broker.node().backend().definition_files();
+        files.containing(&DefinitionKind::Bridge.key(&self.name)).into_iter().next()
+    }
+
+    /// Returns the client ID of a connection. The default is the same on all nodes, and survives a restore.
     pub(crate) fn client_id(&self, plan: &Plan, index: usize) -> String {
         let first = plan.definition.client_id.clone().unwrap_or_else(|| {
-            let common = self.broker.node().cluster().and_then(|_| self.recall::<Option<String>>(CLIENT_ID));
-            common.unwrap_or_else(|| format!("{}.{}", host_name(), self.name))
+            let stored = self.table().get(SITE_ID).and_then(|json| serde_json::from_slice::<String>(&json).ok());
+            format!("{}.{}", stored.as_ref().unwrap_or(&self.new_site_id), self.name)
         });
         if index == 0 { first } else { format!("{first}-{}", index + 1) }
     }
 
-    /// Makes the default client identifier of this node that of the cluster, unless the cluster has one.
-    pub(crate) fn share_client_id(&self, plan: &Plan) {
-        if self.broker.node().cluster().is_some() && plan.definition.client_id.is_none() {
-            self.remember(CLIENT_ID, &Some(self.client_id(plan, 0)));
+    /// Stores the site ID before its first use. Only a node that connects does so, so that nodes do not compete.
+    pub(crate) fn store_site_id(&self) {
+        if self.table().get(SITE_ID).is_none()
+            && let Err(error) = self.table().set(SITE_ID, serde_json::to_vec(&self.new_site_id).ok().as_deref())
+        {
+            tracing::warn!(%error, "failed to store site ID; default client IDs may change after a restart");
         }
     }
 

@@ -2,11 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use primer::internal::frontend::{Author, Catalog};
 use primer_broker::bridging::Bridging;
+use primer_diagnostic::Diagnostic;
 
 use crate::{
-    bridge::Dialer, cluster_stats, definition::BridgeDefinition, handler, handshake, registry::Registry,
-    status::BridgeStatus, supervisor::BridgeServices,
+    bridge::{BridgeServices, Dialer},
+    catalog::{self, BridgeCatalog},
+    cluster_stats,
+    definition::BridgeDefinition,
+    handler, handshake,
+    registry::Registry,
+    status::BridgeStatus,
 };
 
 /// The bridges of a broker, running until [`stop`](Self::stop), or until the broker stops.
@@ -14,42 +21,47 @@ use crate::{
 pub struct Bridges(Arc<Registry>);
 
 impl Bridges {
-    /// Starts the bridges of a configuration, and those that commands have created. Call this in the `prepare` of
-    /// [`Broker::start_bridging`](primer_broker::Broker::start_bridging), so that no publish is missed. A definition
-    /// that fails its [check](BridgeDefinition::check) is logged and left out.
+    /// Prepares the bridges of a broker. [`define`](Self::define) bridges if needed, then call [`run`](Self::run).
     ///
-    /// # Panics
-    /// Panics outside of a tokio runtime.
+    /// Do all this in the `prepare` function of [`Broker::start_bridging`](primer_broker::Broker::start_bridging), so
+    /// that no publish is missed.
     #[must_use]
-    pub fn start(broker: &Bridging, configured: Vec<(String, BridgeDefinition)>) -> Self {
+    pub fn new(broker: &Bridging) -> Self {
         let dialer: Dialer = Arc::new(|server| Box::pin(handshake::dial(server)));
-        Self::start_with(broker, configured, dialer, primer::internal::system::random())
+        Self::with_dialer(broker, dialer, primer::internal::system::random())
     }
 
-    /// Starts the bridges like [`start`](Self::start), with connections that the host program opens, such as
-    /// simulated ones. `seed` decides the pauses between attempts to connect.
-    ///
-    /// # Panics
-    /// Panics outside of a tokio runtime.
+    /// Like [`new`](Self::new), but the host program opens the connections, for example simulated ones. `seed`
+    /// determines the delays between connection attempts.
     #[must_use]
-    pub fn start_with(
-        broker: &Bridging,
-        configured: Vec<(String, BridgeDefinition)>,
-        dialer: Dialer,
-        seed: u64,
-    ) -> Self {
-        let registry = Registry::start(
-            BridgeServices { broker: broker.clone(), dialer, seed, changed: Arc::default() },
-            configured,
-        );
+    pub fn with_dialer(broker: &Bridging, dialer: Dialer, seed: u64) -> Self {
+        let registry = Registry::new(BridgeServices { broker: broker.clone(), dialer, seed, changed: Arc::default() });
         broker.node().backend().set_commands("bridge", Arc::new(handler::router(Arc::downgrade(&registry))));
         cluster_stats::serve(&registry);
         Self(registry)
     }
 
-    /// Replaces the bridges of the configuration. Unchanged parts keep running, and no message is lost.
-    pub fn reconfigure(&self, configured: Vec<(String, BridgeDefinition)>) {
-        self.0.reconfigure(configured);
+    /// Starts all stored bridges.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    pub fn run(&self) {
+        self.0.run();
+    }
+
+    /// Creates, replaces or (with `None`) removes a bridge on all nodes. No message is lost.
+    ///
+    /// # Errors
+    /// Returns an error if the definition is invalid or cannot be stored.
+    pub fn define(&self, name: &str, definition: Option<&BridgeDefinition>) -> Result<(), Diagnostic> {
+        definition.map_or(Ok(()), |definition| catalog::check(&self.0, name, definition, Author::Configuration))?;
+        self.0.define(&mut self.0.state.lock(), name, definition)
+    }
+
+    /// Returns the catalog of bridges.
+    #[must_use]
+    pub fn catalog(&self) -> Arc<dyn Catalog> {
+        Arc::new(BridgeCatalog(Arc::clone(&self.0)))
     }
 
     /// Returns the status of each bridge, sorted by name.

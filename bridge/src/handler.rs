@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak, atomic::Ordering};
 
 use primer::internal::{
-    frontend::{CommandError, Router, stored},
+    frontend::{Author, CommandError, DefinitionKind, Router, stored},
     system::spawn_blocking,
 };
 use primer_broker::diagnostics::{expiry::Expiry, model::Finding};
@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     bridge::Bridge,
+    catalog,
     cluster_stats::AskBridges,
     commands::{
         BridgeDetails, BridgeList, BridgeRetried, BridgeSynced, BridgeTrial, CreateBridge, DeleteBridge, GetBridge,
@@ -25,9 +26,6 @@ use crate::{
     stats,
     supervisor::{self, PAUSED},
 };
-
-/// Extension that a password file needs in a command. A command could otherwise send any file to any address.
-const PASSWORD_EXTENSION: &str = "password";
 
 pub(crate) fn router(registry: Weak<Registry>) -> Router<Arc<Registry>> {
     Router::new(move || registry.upgrade())
@@ -91,11 +89,8 @@ async fn update(registry: Arc<Registry>, request: UpdateBridge) -> Result<Bridge
 
 async fn delete(registry: Arc<Registry>, DeleteBridge { name }: DeleteBridge) -> Result<BridgeDetails, CommandError> {
     let last = at_this_node(&registry, &name).await?;
-    {
-        let mut state = registry.state.lock();
-        refuse_configured(state.configured.contains_key(&name), &name)?;
-        registry.define(&mut state, &name, None)?;
-    }
+    check_unmanaged(&registry, &name)?;
+    registry.define(&mut registry.state.lock(), &name, None)?;
     stored(registry.node()).await?;
     Ok(last)
 }
@@ -146,10 +141,8 @@ fn unknown(name: &str) -> CommandError {
     CommandError::not_found(format!("bridge {name:?} not found")).with_hint("run `primer bridge ls` to list bridges")
 }
 
-fn refuse_configured(is_configured: bool, name: &str) -> Result<(), Diagnostic> {
-    let why = Diagnostic::new(format!("bridge {name:?} is defined in the configuration file"))
-        .with_hint(format!("edit [bridges.{name}] in the file, then run `primer reload`"));
-    if is_configured { Err(why) } else { Ok(()) }
+fn check_unmanaged(registry: &Registry, name: &str) -> Result<(), CommandError> {
+    registry.node().backend().definition_files().check_unmanaged(&DefinitionKind::Bridge.key(name))
 }
 
 fn find(registry: &Registry, name: &str) -> Result<Arc<Bridge>, CommandError> {
@@ -186,7 +179,7 @@ fn details(bridge: &Bridge, mut list: BridgeList) -> Result<BridgeDetails, Comma
 fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: bool) -> Result<(), CommandError> {
     let mut state = registry.state.lock();
     let present = state.running.get(name);
-    refuse_configured(present.is_some_and(|one| one.is_configured), name)?;
+    check_unmanaged(registry, name)?;
     let present = present.map(|one| one.supervisor.orders().plan.definition.clone());
     if present.is_none() && !is_new {
         return Err(unknown(name));
@@ -209,20 +202,8 @@ fn define(registry: &Registry, name: &str, changes: Map<String, Value>, is_new: 
             keys.insert(key, value);
         }
     }
-    let mut definition: BridgeDefinition = serde_json::from_value(keys.into()).map_err(|error| error.to_string())?;
-    definition.check(name).map_err(CommandError::invalid)?;
-    if let Some(why) = definition.conflict_with_twins().filter(|_| registry.around.broker.has_twins()) {
-        return Err(why.into());
-    }
-    for (key, file) in definition.files_mut() {
-        if file.is_relative() {
-            return Err(
-                format!("{key}: must be an absolute path on the broker's machine, got {}", file.display()).into()
-            );
-        } else if key == "password_file" && file.extension().is_none_or(|extension| extension != PASSWORD_EXTENSION) {
-            return Err(format!("{key}: file name must end in .{PASSWORD_EXTENSION} when set by a command").into());
-        }
-    }
+    let definition: BridgeDefinition = serde_json::from_value(keys.into()).map_err(|error| error.to_string())?;
+    catalog::check(registry, name, &definition, Author::Client)?;
     if is_new && present.is_some_and(|present| present != definition) {
         return Err(CommandError::exists(format!("bridge {name:?} already exists with a different definition"))
             .with_hint(format!("change it with `primer bridge update {name}`")));

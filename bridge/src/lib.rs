@@ -5,7 +5,7 @@
 //! # Inside
 //!
 //! - `definition`, `plan`, `endpoint`, `columns`, `topic_map`, `cloud`: the keys of a bridge, written and checked;
-//! - `registry`: the definitions of all bridges; `supervisor`: a bridge and the election in a cluster; `handler`,
+//! - `registry`, `catalog`: the stored definitions; `supervisor`: a bridge and the election in a cluster; `handler`,
 //!   `stats` and `connection_check` show and change bridges; `cluster_stats` joins the statistics of all nodes;
 //! - `bridge`: the shared state of a bridge's tasks; `outbox`: the queues of its messages;
 //! - `runner`: the task of one connection, with `reconnect` (which address, when) and `handshake` (CONNECT);
@@ -16,6 +16,7 @@
 
 mod bridge;
 mod bridges;
+mod catalog;
 mod cloud;
 mod cluster_stats;
 mod columns;

@@ -1,4 +1,4 @@
-//! All bridges of a broker, with definitions from the configuration, from commands and from other nodes.
+//! All bridges of a broker, which follow the definitions in a shared table.
 
 use std::{
     collections::BTreeMap,
@@ -7,24 +7,23 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::{Node, Table};
-use primer_diagnostic::Diagnostic;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use primer::Node;
+use primer_diagnostic::{Context, Diagnostic};
+use serde_json::Value;
 use tokio::{
     task::JoinHandle,
     time::{Instant, timeout, timeout_at},
 };
 
 use crate::{
-    bridge::{RunRequest, TABLE},
+    bridge::{BridgeServices, RunRequest, TABLE},
     definition::BridgeDefinition,
     limits::{BRIDGES_MAX, DRAIN, LANE_GRACE},
     outbox::LaneSpec,
     plan::Plan,
     stats::Report,
     status::BridgeStatus,
-    supervisor::{BridgeServices, SYNCED, Supervisor},
+    supervisor::{SYNCED, Supervisor},
 };
 
 /// Interval of the supervision at a lone node, and in a cluster, where the interval delays a take-over.
@@ -38,29 +37,25 @@ pub(crate) struct Registry {
 
 #[derive(Debug, Default)]
 pub(crate) struct RegistryState {
-    /// Definitions from the local configuration, preferred to the shared definitions.
-    pub(crate) configured: BTreeMap<String, BridgeDefinition>,
     pub(crate) running: BTreeMap<String, Running>,
     /// Number of changes by other nodes when the definitions were last read; `None` if a read is due.
     read_at: Option<u64>,
-    /// True once the cluster has the present configuration.
-    is_shared: bool,
-    is_stopped: bool,
+    phase: RegistryPhase,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum RegistryPhase {
+    /// Definitions can be stored, but no bridge connects yet.
+    #[default]
+    Prepared,
+    Running,
+    Stopped,
 }
 
 #[derive(Debug)]
 pub(crate) struct Running {
     pub(crate) supervisor: Supervisor,
     report: Report,
-    pub(crate) is_configured: bool,
-}
-
-/// Definition in the table.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Entry {
-    keys: Map<String, Value>,
-    /// Node with the definition in a file; `None` for a definition by command.
-    by: Option<String>,
 }
 
 /// Ticks until the bridges or the node stop.
@@ -72,7 +67,7 @@ async fn supervise(registry: Arc<Registry>) {
         let _ = timeout(if is_electing { TICK.1 } else { TICK.0 }, registry.around.changed.notified()).await;
         {
             let mut state = registry.state.lock();
-            if state.is_stopped {
+            if state.phase == RegistryPhase::Stopped {
                 return;
             } else if broker.node().backend().is_stopping() {
                 let request = RunRequest::Stop { until: Instant::now(), sends_backlog: false };
@@ -91,19 +86,17 @@ async fn supervise(registry: Arc<Registry>) {
 }
 
 impl Registry {
-    pub(crate) fn start(around: BridgeServices, configured: Vec<(String, BridgeDefinition)>) -> Arc<Self> {
-        let registry = Arc::new_cyclic(|me| Self { around, state: Mutex::default(), me: me.clone() });
-        registry.reconfigure(configured);
-        primer::internal::system::spawn(supervise(Arc::clone(&registry)));
-        registry
+    pub(crate) fn new(around: BridgeServices) -> Arc<Self> {
+        Arc::new_cyclic(|me| Self { around, state: Mutex::default(), me: me.clone() })
     }
 
-    pub(crate) fn reconfigure(&self, configured: Vec<(String, BridgeDefinition)>) {
+    pub(crate) fn run(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        state.configured = configured.into_iter().collect();
-        state.read_at = None;
-        state.is_shared = false;
-        self.tick(&mut state);
+        if state.phase == RegistryPhase::Prepared {
+            state.phase = RegistryPhase::Running;
+            self.tick(&mut state);
+            primer::internal::system::spawn(supervise(Arc::clone(self)));
+        }
     }
 
     pub(crate) async fn stop(&self, deadline: Duration) {
@@ -113,7 +106,7 @@ impl Registry {
             RunRequest::Stop { until, sends_backlog: node.backend().storage().is_none() && node.cluster().is_none() };
         let tasks: Vec<JoinHandle<()>> = {
             let mut state = self.state.lock();
-            state.is_stopped = true;
+            state.phase = RegistryPhase::Stopped;
             state.running.values_mut().flat_map(|one| one.supervisor.end(request)).collect()
         };
         self.around.changed.notify_one();
@@ -136,8 +129,7 @@ impl Registry {
     }
 
     pub(crate) async fn statuses(&self, is_wanted: impl Fn(&Running) -> bool) -> Vec<BridgeStatus> {
-        let each =
-            |one: &Running| (one.report.status(&one.supervisor, one.is_configured), one.supervisor.orders().lanes);
+        let each = |one: &Running| (one.report.status(&one.supervisor), one.supervisor.orders().lanes);
         let all: Vec<(BridgeStatus, Arc<[LaneSpec]>)> =
             self.state.lock().running.values().filter(|one| is_wanted(one)).map(each).collect();
         let mut statuses = Vec::new();
@@ -154,15 +146,18 @@ impl Registry {
         statuses
     }
 
-    /// Stores the definition of a command, or removes a bridge, and applies the change.
+    /// Stores or removes the definition of a bridge, and applies the change.
     pub(crate) fn define(
         &self,
         state: &mut RegistryState,
         name: &str,
         definition: Option<&BridgeDefinition>,
     ) -> Result<(), Diagnostic> {
-        let entry = definition.map(|definition| Entry { keys: definition.to_keys(), by: None });
-        put(&self.node().shared_table(TABLE), name, entry.as_ref())?;
+        let table = self.node().shared_table(TABLE);
+        let json = definition.map(|definition| Value::from(definition.to_keys()).to_string().into_bytes());
+        if table.get(name) != json {
+            table.set(name, json.as_deref()).context("failed to store bridge definition")?;
+        }
         state.read_at = None;
         self.tick(state);
         Ok(())
@@ -170,19 +165,17 @@ impl Registry {
 
     /// Applies changed definitions, and ticks each supervisor.
     pub(crate) fn tick(&self, state: &mut RegistryState) {
-        if state.is_stopped {
+        if state.phase != RegistryPhase::Running {
             return;
         }
         let changes = self.node().backend().find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
-        let is_joined = self.node().cluster().is_some() && !state.is_shared;
-        let mut has_changed = state.read_at.replace(changes) != Some(changes) || is_joined;
+        let mut has_changed = state.read_at.replace(changes) != Some(changes);
         if has_changed {
-            self.share_configuration(state);
             self.follow_definitions(state);
         }
         for (name, one) in &mut state.running {
             if one.supervisor.tidy_lanes() {
-                let applied = one.supervisor.apply(one.supervisor.orders().plan, state.configured.contains_key(name));
+                let applied = one.supervisor.apply(one.supervisor.orders().plan);
                 applied
                     .unwrap_or_else(|error| tracing::error!(bridge = name, %error, "failed to recreate bridge outbox"));
                 has_changed = true;
@@ -208,37 +201,8 @@ impl Registry {
         }
     }
 
-    /// Tells the other nodes about the configured bridges, because each node collects the local publishes.
-    fn share_configuration(&self, state: &mut RegistryState) {
-        let own = self.node().cluster().map(|cluster| cluster.node().to_string());
-        let is_new = own.is_some() && !std::mem::replace(&mut state.is_shared, true);
-        let known = entries(self.node());
-        let ended = known.iter().filter(|(name, entry)| match &own {
-            Some(_) => entry.by == own && !state.configured.contains_key(*name),
-            None => entry.by.is_some(),
-        });
-        let changed = state.configured.iter().filter(|_| own.is_some()).filter_map(|(name, definition)| {
-            let entry = Entry { keys: definition.to_keys(), by: own.clone() };
-            known.get(name).is_none_or(|known| is_new && *known != entry).then_some((name, Some(entry)))
-        });
-        for (name, entry) in ended.map(|(name, _)| (name, None)).chain(changed) {
-            if let Err(error) = put(&self.node().shared_table(TABLE), name, entry.as_ref()) {
-                tracing::error!(bridge = name, %error, "failed to share bridge definition with the cluster");
-            }
-        }
-    }
-
     fn follow_definitions(&self, state: &mut RegistryState) {
-        let mut wanted = BTreeMap::new();
-        for (name, Entry { keys, by }) in entries(self.node()) {
-            match serde_json::from_value(keys.into()) {
-                Ok(definition) => drop(wanted.insert(name, (definition, by.is_some()))),
-                Err(error) => {
-                    tracing::error!(bridge = name, %error, "failed to parse stored bridge definition; skipping bridge");
-                }
-            }
-        }
-        wanted.extend(state.configured.iter().map(|(name, definition)| (name.clone(), (definition.clone(), true))));
+        let wanted = stored_definitions(self.node());
         for (name, one) in state.running.extract_if(.., |name, _| !wanted.contains_key(name)) {
             self.retire(&name, one);
         }
@@ -253,35 +217,27 @@ impl Registry {
                 }
             }
         }
-        for (name, (definition, is_configured)) in wanted.into_iter().take(BRIDGES_MAX) {
-            if let Err(Diagnostic { message: error, hint }) = self.follow(state, &name, definition, is_configured) {
+        for (name, definition) in wanted.into_iter().take(BRIDGES_MAX) {
+            if let Err(Diagnostic { message: error, hint }) = self.follow(state, &name, definition) {
                 tracing::error!(bridge = name, error, hint, "failed to apply bridge definition");
             }
         }
     }
 
-    fn follow(
-        &self,
-        state: &mut RegistryState,
-        name: &str,
-        definition: BridgeDefinition,
-        is_configured: bool,
-    ) -> Result<(), Diagnostic> {
-        let is_local = state.configured.contains_key(name);
+    fn follow(&self, state: &mut RegistryState, name: &str, definition: BridgeDefinition) -> Result<(), Diagnostic> {
         let Some(one) = state.running.get_mut(name) else {
-            let supervisor = Supervisor::new(&self.around, name, Plan::new(name, definition)?, is_local)?;
-            state.running.insert(name.to_owned(), Running { supervisor, report: Report::new(), is_configured });
+            let supervisor = Supervisor::new(&self.around, name, Plan::new(name, definition)?)?;
+            state.running.insert(name.to_owned(), Running { supervisor, report: Report::new() });
             return Ok(());
         };
-        one.is_configured = is_configured;
         if one.supervisor.orders().plan.definition != definition {
-            one.supervisor.apply(Arc::new(Plan::new(name, definition)?), is_local)?;
+            one.supervisor.apply(Arc::new(Plan::new(name, definition)?))?;
         }
         Ok(())
     }
 
     /// Ends a bridge for good. Queues with messages stay.
-    fn retire(&self, name: &str, Running { mut supervisor, mut report, .. }: Running) {
+    fn retire(&self, name: &str, Running { mut supervisor, mut report }: Running) {
         tracing::info!(bridge = name, "bridge removed");
         report.notify(&supervisor, false);
         report.publish(&self.around.broker, None);
@@ -323,17 +279,16 @@ impl std::fmt::Debug for Registry {
     }
 }
 
-fn entries(node: &Node) -> BTreeMap<String, Entry> {
+/// Returns the stored definitions. Any that cannot be parsed are logged and skipped.
+pub(crate) fn stored_definitions(node: &Node) -> BTreeMap<String, BridgeDefinition> {
     let all = node.backend().find_shared_table(TABLE).map(|table| table.entries("")).unwrap_or_default();
-    all.into_iter()
-        .filter(|(key, _)| !key.contains('/'))
-        .filter_map(|(name, json)| Some((name, serde_json::from_slice(&json).ok()?)))
-        .collect()
-}
-
-fn put(table: &Table, name: &str, entry: Option<&Entry>) -> Result<(), Diagnostic> {
-    let json = entry.map(serde_json::to_vec).transpose().map_err(|error| error.to_string())?;
-    table.set(name, json.as_deref()).map(drop).map_err(|error| error.to_string().into())
+    let parse = |(name, json): (String, Vec<u8>)| {
+        let definition = serde_json::from_slice(&json).inspect_err(|error| {
+            tracing::error!(bridge = name, %error, "failed to parse stored bridge definition; skipping bridge");
+        });
+        Some((name.clone(), definition.ok()?))
+    };
+    all.into_iter().filter(|(key, _)| !key.contains('/')).filter_map(parse).collect()
 }
 
 /// Returns an entry of the store's tables without the secrets of a bridge; `None` if it is no bridge's definition.
@@ -342,10 +297,7 @@ pub fn entry_without_secrets(table: &str, key: &str, value: &[u8]) -> Option<Vec
     if table != TABLE || key.contains('/') {
         return None;
     }
-    let redact = |Entry { keys, by }| {
-        let definition: BridgeDefinition = serde_json::from_value(keys.into()).ok()?;
-        serde_json::to_vec(&Entry { keys: definition.without_secrets().to_keys(), by }).ok()
-    };
+    let redact = |definition: BridgeDefinition| serde_json::to_vec(&definition.without_secrets().to_keys()).ok();
     // The secrets of a definition that this version cannot read may be anywhere.
     Some(serde_json::from_slice(value).ok().and_then(redact).unwrap_or_else(|| b"null".to_vec()))
 }

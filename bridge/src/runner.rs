@@ -112,7 +112,9 @@ impl Runner {
         if !plan.is_mqtt() {
             return self.write_batches(plan).await;
         }
-        bridge.share_client_id(plan);
+        if plan.definition.client_id.is_none() {
+            bridge.store_site_id();
+        }
         let client_id = bridge.client_id(plan, self.index);
         let connecting =
             self.caller(&bridge, plan, self.redial.address, &client_id).connect(self.dialects[self.redial.address]);

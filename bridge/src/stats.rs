@@ -90,7 +90,7 @@ impl Report {
     }
 
     /// Returns the status without the age of the backlog, which may need the disk.
-    pub(crate) fn status(&self, supervisor: &Supervisor, is_configured: bool) -> BridgeStatus {
+    pub(crate) fn status(&self, supervisor: &Supervisor) -> BridgeStatus {
         let bridge = &supervisor.bridge;
         let Orders { plan, lanes, request, .. } = supervisor.orders();
         let links = bridge.links.lock().clone();
@@ -101,7 +101,7 @@ impl Report {
             state: if let RunRequest::Rest(phase) = request { phase } else { worst.phase },
             is_connected: supervisor.presence.is_connected,
             node: supervisor.presence.node.clone(),
-            is_configured,
+            is_configured: supervisor.bridge.definition_file().is_some(),
             address: known.into_iter().find(|one| !one.is_empty()).cloned().unwrap_or_default(),
             client_id: bridge.client_id(&plan, 0),
             since_ms: self.connection.1.elapsed().as_millis() as u64,

@@ -6,14 +6,14 @@ use std::{
 };
 
 use primer::{Consumer, Group, error::QueueError, internal::cluster::Peer};
-use primer_broker::bridging::{Bridging, Outlet, OutletRoute};
+use primer_broker::bridging::{Outlet, OutletRoute};
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
-use tokio::{sync::Notify, task::JoinHandle, time::Instant};
+use tokio::{task::JoinHandle, time::Instant};
 use tracing::Instrument;
 
 use crate::{
-    bridge::{Bridge, Dialer, Orders, RunRequest, pause_after},
+    bridge::{Bridge, BridgeServices, Orders, RunRequest, pause_after},
     endpoint::Remote,
     limits::{HEAL_RETRIES, LANE_GRACE},
     outbox,
@@ -28,17 +28,6 @@ pub(crate) const SYNCED: &str = "synced";
 const MAPPINGS: &str = "mappings";
 const PRESENCE: &str = "presence";
 
-/// Services that all bridges of a broker use.
-#[derive(Clone)]
-pub(crate) struct BridgeServices {
-    pub(crate) broker: Bridging,
-    pub(crate) dialer: Dialer,
-    /// Seed of the pauses between attempts.
-    pub(crate) seed: u64,
-    /// Wakes the task that ticks the supervisors.
-    pub(crate) changed: Arc<Notify>,
-}
-
 /// State of a bridge at the elected node, for the other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Presence {
@@ -52,8 +41,6 @@ pub(crate) struct Supervisor {
     pub(crate) bridge: Arc<Bridge>,
     pub(crate) outlet: Arc<Outlet>,
     pub(crate) presence: Presence,
-    /// True if the configuration of this node defines the bridge.
-    is_local: bool,
     /// True if the definition has `***` in place of its secrets.
     pub(crate) lacks_secrets: bool,
     /// Consumer that is active at the node that runs the bridge.
@@ -71,7 +58,7 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(crate) fn new(around: &BridgeServices, name: &str, plan: Plan, is_local: bool) -> Result<Self, QueueError> {
+    pub(crate) fn new(around: &BridgeServices, name: &str, plan: Plan) -> Result<Self, QueueError> {
         let orders = Orders {
             plan: Arc::new(plan),
             lanes: Arc::default(),
@@ -79,13 +66,7 @@ impl Supervisor {
             retries: 0,
         };
         let plan = Arc::clone(&orders.plan);
-        let bridge = Arc::new(Bridge::new(
-            name,
-            &around.broker,
-            orders,
-            Arc::clone(&around.dialer),
-            Arc::clone(&around.changed),
-        ));
+        let bridge = Arc::new(Bridge::new(name, around, orders));
         let outlet = Arc::new(Outlet {
             identity: Arc::clone(&bridge.identity),
             routes: Vec::new(),
@@ -97,7 +78,6 @@ impl Supervisor {
             bridge,
             outlet,
             presence,
-            is_local,
             lacks_secrets: false,
             candidate,
             runners,
@@ -107,7 +87,7 @@ impl Supervisor {
             nodes: 0,
             retries_at: Vec::new(),
         };
-        supervisor.apply(plan, is_local)?;
+        supervisor.apply(plan)?;
         if let Some(Diagnostic { message: reason, hint }) = supervisor.hold_reason() {
             tracing::warn!(bridge = name, reason, hint, "not connecting restored bridge");
         }
@@ -119,7 +99,7 @@ impl Supervisor {
     }
 
     /// Applies a plan. The caller hands the new outlet to the broker.
-    pub(crate) fn apply(&mut self, plan: Arc<Plan>, is_local: bool) -> Result<(), QueueError> {
+    pub(crate) fn apply(&mut self, plan: Arc<Plan>) -> Result<(), QueueError> {
         let bridge = &self.bridge;
         let definition = &plan.definition;
         let (lanes, mut routes) = outbox::prepare(&bridge.broker, &bridge.name, &plan)?;
@@ -139,7 +119,6 @@ impl Supervisor {
             .zip(lanes.first())
             .is_some_and(|(old, new)| old.group.name() == new.group.name());
         self.candidate.take_if(|candidate| !is_same_group || candidate.is_deleted());
-        self.is_local = is_local;
         self.lacks_secrets = definition.lacks_secrets();
         self.is_synced = false;
         self.applied_at = Instant::now();
@@ -262,7 +241,8 @@ impl Supervisor {
     fn is_elected(&mut self, plan: &Plan) -> bool {
         let Some(cluster) = self.bridge.broker.node().cluster() else { return true };
         // A node that has the definition from another node may lack the certificates.
-        let has_files = || self.is_local || plan.definition.clone().files_mut().all(|(_, file)| file.exists());
+        let is_local = || self.bridge.definition_file().is_some_and(|file| file.node.is_none());
+        let has_files = || is_local() || plan.definition.clone().files_mut().all(|(_, file)| file.exists());
         let may_run = plan.definition.node.as_ref().is_none_or(|node| node == cluster.name())
             && !self.bridge.broker.options().cluster.node.is_witness
             && (self.candidate.is_some() || has_files());

@@ -1,21 +1,24 @@
 //! Definitions of bridges, `[bridges.NAME]`: reading with the line of each fault, and writing as TOML.
 
-use std::{collections::BTreeMap, fmt::Write, path::Path};
+use std::{collections::BTreeMap, path::Path};
 
+use primer::internal::frontend::DefinitionKind;
 use primer_bridge::{BridgeDefinition, Lazy, Mapping};
 use primer_diagnostic::Diagnostic;
-use serde::{Deserialize, Serialize, de::IntoDeserializer};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use toml::{Spanned, de::DeValue};
 
 use crate::{
+    definitions::json_of,
     problem::{Origin, Problems, did_you_mean, hinted, line_of},
     queues::table_key,
+    site,
     suggestion::nearest,
 };
 
 /// Keys with a list of mappings.
-const DIRECTIONS: [&str; 2] = ["out", "in"];
+pub(crate) const DIRECTIONS: [&str; 2] = ["out", "in"];
 
 /// Keys that are written first. The other keys follow in the order of the alphabet.
 const LEADING: [&str; 4] = ["enabled", "address", "topic", "to"];
@@ -85,7 +88,7 @@ impl BridgeReader<'_> {
             let read = if DIRECTIONS.contains(&key) {
                 self.mappings(key, value.get_ref())
             } else {
-                plain(value).and_then(|value| check_key(key, &value).map(|()| value))
+                json_of(value).and_then(|value| check_key(key, &value).map(|()| value))
             };
             match read {
                 Ok(value) => all.extend([(key.to_owned(), value)]),
@@ -131,7 +134,7 @@ impl BridgeReader<'_> {
             for (key, value) in fields {
                 let place = self.origin(key.span().start);
                 let key = key.get_ref().as_ref();
-                match plain(value).and_then(|value| check_mapping_key(key, &value).map(|()| value)) {
+                match json_of(value).and_then(|value| check_mapping_key(key, &value).map(|()| value)) {
                     Ok(value) => one.extend([(key.to_owned(), value)]),
                     Err(why) => self.problems.fault(&place, format!("{table}.{key}"), why),
                 }
@@ -149,11 +152,6 @@ impl BridgeReader<'_> {
     fn origin(&self, at: usize) -> Origin {
         Origin::file(self.file, line_of(self.text, at))
     }
-}
-
-/// Returns a value without its places.
-fn plain(value: &Spanned<DeValue<'_>>) -> Result<Value, Diagnostic> {
-    Value::deserialize(value.clone().into_deserializer()).map_err(|error| error.message().into())
 }
 
 /// Checks the name of a key of a bridge, and the type of the value.
@@ -216,41 +214,20 @@ fn in_words(error: &serde_json::Error) -> Diagnostic {
 /// Returns the keys that differ from their defaults as the tables of a TOML file, with the secrets of `definition`.
 #[must_use]
 pub fn to_toml(name: &str, definition: &BridgeDefinition) -> String {
-    let table = table_key("bridges", name);
-    let mut keys = definition.to_keys();
-    let lists = DIRECTIONS.map(|direction| (direction, keys.remove(direction).unwrap_or_default()));
-    let mut text = format!("[{table}]\n{}", lines(&keys));
-    for (direction, list) in &lists {
-        for mapping in list.as_array().into_iter().flatten().filter_map(Value::as_object) {
-            let _ = write!(text, "\n[[{table}.{direction}]]\n{}", lines(mapping));
-        }
-    }
-    text
+    let key = DefinitionKind::Bridge.key(name);
+    let value = site::escape(&key, &definition.to_keys().into());
+    site::to_toml(&[(key, value)]).trim_start().to_owned()
 }
 
 /// Returns each key with its value as TOML. A key without a value is left out.
 pub(crate) fn pairs(keys: &Map<String, Value>) -> Vec<(&str, String)> {
     let shown = |key: &str, value: &Value| {
         let single = value.as_array().filter(|all| key == "address" && all.len() == 1).and_then(|all| all.first());
-        toml::Value::try_from(single.unwrap_or(value)).ok().map(|value| value.to_string())
+        site::format_value(key, single.unwrap_or(value))
     };
     let mut all: Vec<_> = keys.iter().filter_map(|(key, value)| Some((key.as_str(), shown(key, value)?))).collect();
     all.sort_by_key(|(key, _)| (LEADING.iter().position(|first| first == key).unwrap_or(LEADING.len()), *key));
     all
-}
-
-fn lines(keys: &Map<String, Value>) -> String {
-    pairs(keys).iter().fold(String::new(), |text, (key, value)| text + key + " = " + value + "\n")
-}
-
-/// Returns the names of the keys with different values.
-pub(crate) fn changed_keys(old: &BridgeDefinition, new: &BridgeDefinition) -> Vec<String> {
-    let old = old.to_keys();
-    let new = new.to_keys();
-    let added = new.keys().filter(|key| !old.contains_key(*key));
-    let mut keys: Vec<_> = old.keys().filter(|key| old.get(*key) != new.get(*key)).chain(added).cloned().collect();
-    keys.sort_unstable();
-    keys
 }
 
 #[cfg(test)]

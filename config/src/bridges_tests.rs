@@ -120,17 +120,3 @@ fn a_key_is_explained_with_its_line_or_its_default() {
     assert!(of_key("bridges.other").is_none());
     assert!(explain::unknown(&settings, "bridges.other").hint.unwrap().contains("docs/reference/bridges.md"));
 }
-
-#[test]
-fn a_reload_takes_each_change_and_names_the_keys() {
-    let none = load("").unwrap();
-    let old = load(CLOUD).unwrap();
-    let new = load(&CLOUD.replace("password = \"secret\"", "password = \"other\"\ntimestamp = true")).unwrap();
-    for (from, to, says) in
-        [(&none, &old, "added"), (&old, &new, "changed password, timestamp"), (&old, &none, "removed")]
-    {
-        let [difference] = &from.differences(to)[..] else { panic!("{says}") };
-        assert!(difference.is_live && difference.name == "bridges.cloud" && difference.says.starts_with(says));
-    }
-    assert!(old.differences(&load(&format!("\n\n{CLOUD}")).unwrap()).is_empty());
-}

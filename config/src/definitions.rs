@@ -47,7 +47,7 @@ impl Table<'_> {
     }
 }
 
-fn json_of(value: &Spanned<DeValue<'_>>) -> Result<Value, Diagnostic> {
+pub(crate) fn json_of(value: &Spanned<DeValue<'_>>) -> Result<Value, Diagnostic> {
     Value::deserialize(value.clone().into_deserializer()).map_err(|error| error.message().into())
 }
 

@@ -15,6 +15,7 @@ use crate::{
     problem::{Origin, Problems},
     queues::QueueRule,
     schema::{self, Checked, Key, Transport, listeners, named_keys, tables::Tables},
+    site::{self, SiteDefinitions},
 };
 
 /// Listener that `-p` and `--bind` configure.
@@ -75,12 +76,17 @@ pub struct Effective {
     queues: BTreeMap<String, QueueRule>,
     pub(crate) logs: BTreeMap<String, LogRule>,
     pub(crate) bridges: BTreeMap<String, BridgeRule>,
+    /// All definitions, in the form in which they are applied.
+    pub definitions: SiteDefinitions,
 }
 
 impl Effective {
     /// Merges the layers. Later layers override earlier layers.
     pub(crate) fn new(layers: Layers, problems: &mut Problems) -> Self {
+        let anonymous = layers.settings.iter().rfind(|setting| setting.name == "access.allow_anonymous");
+        let allows_anonymous = anonymous.is_some_and(|setting| setting.value.exact == Value::Boolean(true));
         let mut effective = Self {
+            definitions: site::definitions(&layers, !allows_anonymous),
             entries: BTreeMap::new(),
             listeners: BTreeMap::new(),
             queues: BTreeMap::new(),

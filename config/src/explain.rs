@@ -1,5 +1,6 @@
 //! Describes the effective configuration: single keys with their origins, and the whole as TOML.
 
+use primer::internal::frontend::DefinitionKind;
 use primer_core::quantity::{size_text, time_text};
 use primer_diagnostic::Diagnostic;
 use std::fmt::Write;
@@ -9,10 +10,12 @@ use primer_broker::options::MEMORY_PER_BUDGET_BYTE;
 use crate::{
     Settings, bridges, definitions,
     effective::Entry,
+    layers::variables::escape,
     mosquitto,
     problem::{Origin, did_you_mean, hinted},
     queues::{key_of, table_key},
     schema::{Default, FlagArgument, Transport, variable_of},
+    site,
     suggestion::nearest,
 };
 
@@ -96,16 +99,13 @@ pub fn show(settings: &Settings) -> String {
             (None, Default::Value(_)) => Ok(()),
         };
     }
-    for (name, rule) in &settings.effective.logs {
-        let _ = writeln!(text, "\n[{}]\n{}", table_key("logs", name), definitions::lines(&rule.definition).join("\n"));
-    }
-    for rule in settings.effective.queues() {
-        let _ = writeln!(text, "\n[{}]\n{}", key_of(&rule.pattern), definitions::lines(&rule.definition).join("\n"));
-    }
-    for (name, definition) in &settings.bridges {
-        let _ = write!(text, "\n{}", bridges::to_toml(name, &definition.without_secrets()));
-    }
-    text
+    let redacted = settings.effective.definitions.iter().map(|(key, defined)| {
+        let bridge = settings.bridges.iter().find(|(name, _)| *key == DefinitionKind::Bridge.key(name));
+        let value = bridge.map_or_else(|| defined.redacted(), |(_, it)| it.without_secrets().to_keys().into());
+        (key.clone(), site::escape(key, &value))
+    });
+    let note = "# Run `primer export` to list all definitions, including those created with commands.";
+    format!("{}{}\n{note}\n", escape(&text), site::to_toml(&Vec::from_iter(redacted)))
 }
 
 /// Returns the full name, the value and the origin of each key of each bridge.

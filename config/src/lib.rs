@@ -21,6 +21,7 @@ mod queues;
 mod sample_tests;
 pub mod schema;
 mod settings;
+pub mod site;
 mod suggestion;
 mod values;
 

@@ -531,7 +531,7 @@ fn queues_stand_in_any_file_and_the_last_counts() {
         .file("conf.d/q.toml", "[queues.a]\npriority = 3\n")
         .file("q.toml", "[queues.c]\npriority = 5\n");
     let settings = machine.load(&Flags { queues: Some("q.toml".into()), ..Flags::default() }).unwrap();
-    let queues: Vec<_> = settings.broker.queues.iter().map(|(pattern, it)| (pattern.as_str(), it.priority)).collect();
+    let queues: Vec<_> = settings.effective.queues().map(|it| (it.pattern.as_str(), it.definition.priority)).collect();
     assert_eq!(queues, [("a", 3), ("c", 5), ("x/+", 2)]);
     let shown = explain::show(&settings);
     assert!(shown.contains("[queues.\"x/+\"]\n") && shown.contains("priority = 2\n"), "{shown}");
@@ -584,10 +584,10 @@ fn a_key_is_explained() {
 
 #[test]
 fn a_reload_knows_what_it_can_take() {
-    let old = load_text("[log]\nlevel = 'info'\n[queues.a]\npriority = 1\n[queues.gone]\n[listeners.tcp.a]");
+    let old = load_text("[log]\nlevel = 'info'\n[listeners.tcp.a]");
     let new = load_text(
-        "[log]\nlevel = 'debug'\n[mqtt]\nmax_qos = 1\n[access]\nusers = ['a:secret']\n[queues.a]\npriority = 2\n\
-         [node]\nname = 'n'\n[queues.b]\n[listeners.ws.b]",
+        "[log]\nlevel = 'debug'\n[mqtt]\nmax_qos = 1\n[access]\nusers = ['a:secret']\n\
+         [node]\nname = 'n'\n[listeners.ws.b]",
     );
     let differences: Vec<_> = old.differences(&new).into_iter().map(|it| (it.name, it.is_live, it.says)).collect();
     let wanted = [
@@ -597,9 +597,6 @@ fn a_reload_knows_what_it_can_take() {
         ("mqtt.max_qos", true, "changed from 2 to 1"),
         ("listeners.tcp.a", true, "removed"),
         ("listeners.ws.b", true, "added"),
-        ("queues.a", true, "changed; applies to new queues only"),
-        ("queues.b", true, "added"),
-        ("queues.gone", false, "removed"),
     ];
     let wanted: Vec<_> = wanted.map(|(name, is_live, says)| (name.to_owned(), is_live, says.to_owned())).to_vec();
     assert_eq!(differences, wanted);

@@ -51,7 +51,9 @@ impl FakeMachine {
         if flags.config.is_none() && self.files.contains_key(&file) {
             flags.config = Some(file);
         }
-        load(&flags, &self.variables, self)
+        let mut variables = self.variables.clone();
+        variables.insert(crate::site::HOSTNAME.to_owned(), "gateway".to_owned());
+        load(&flags, &variables, self)
     }
 }
 

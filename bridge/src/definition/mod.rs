@@ -31,7 +31,7 @@ pub struct BridgeDefinition {
     pub enabled: bool,
     /// Run the bridge only on this cluster node. Default: any node.
     pub node: Option<String>,
-    /// Client ID to use on the remote. Default: `HOST.NAME`.
+    /// Client ID to use on the remote. Default: `HOST-ID.NAME`, where ID is unique to the site.
     pub client_id: Option<String>,
     /// Username for the remote.
     pub username: Option<String>,

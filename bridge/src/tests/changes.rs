@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{SECOND, Site, definitions, network::Cable, outages::edge, remote::Remote, repetitions, simulate};
+use super::{SECOND, Site, define, network::Cable, outages::edge, remote::Remote, repetitions, simulate};
 
 pub(super) async fn retained(site: &Site) -> BTreeMap<String, String> {
     let reader = site.device(&["a/#"]).await;
@@ -25,7 +25,7 @@ fn retained_messages_cross_once_and_both_sides_agree_after_a_hundred_reconnects(
         }
         let all = json!([{"topic": "a/#"}]);
         let up = json!({"address": "mqtt://far", "retry": ["100ms"], "out": all, "in": all});
-        edge.bridges.reconfigure(definitions(json!({"up": up})));
+        define(&edge.bridges, json!({"up": up}));
         sleep(30 * SECOND).await;
         let before = edge.status().await.counters;
         assert_eq!((before.sent, before.received), (5_000, 10_000));
@@ -111,7 +111,7 @@ fn mappings_password_and_address_change_under_load_and_nothing_is_lost() {
             edge.publish("a/1", at * 200..at * 200 + 100, 1).await;
             network.pause(20).await;
             up[key] = value;
-            edge.bridges.reconfigure(definitions(json!({"up": up})));
+            define(&edge.bridges, json!({"up": up}));
             edge.publish("a/1", at * 200 + 100..at * 200 + 200, 1).await;
             edge.await_drained(5).await;
             let script = remotes[0].script();
@@ -119,7 +119,7 @@ fn mappings_password_and_address_change_under_load_and_nothing_is_lost() {
         }
         assert_eq!(remotes[1].script().connects[0].password.as_deref(), Some(&b"second"[..]));
         assert_eq!(repetitions(&remotes.each_ref().map(|remote| remote.numbers("a/1")).concat(), 800), 0);
-        edge.bridges.reconfigure(Vec::new());
+        define(&edge.bridges, json!({"up": null}));
         sleep(5 * SECOND).await;
         assert!(remotes[1].script().filters.is_empty() && edge.broker.node().find_queue("bridge/up").is_none());
     });
@@ -153,7 +153,7 @@ fn a_backlog_keeps_its_mapping_and_its_order_when_the_definition_changes() {
         edge.publish("a/1", 0..200, 1).await;
         for (key, value) in [("out", json!([{"topic": "b/#"}])), ("connections", json!(4))] {
             up[key] = value;
-            edge.bridges.reconfigure(definitions(json!({"up": up})));
+            define(&edge.bridges, json!({"up": up}));
         }
         let far = Site::start(network, "far", json!({}));
         let reader = far.device(&["site/#"]).await;
@@ -169,7 +169,7 @@ fn retained_messages_that_have_changed_while_a_bridge_was_disabled_follow() {
         let edge = Site::start(network, "edge", json!({}));
         for (enabled, value) in [(true, "old"), (false, "new"), (true, "")] {
             let up = json!({"address": "mqtt://far", "enabled": enabled, "out": [{"topic": "a/#"}]});
-            edge.bridges.reconfigure(definitions(json!({"up": up})));
+            define(&edge.bridges, json!({"up": up}));
             edge.device(&[]).await.publish(if value.is_empty() { "a/2" } else { "a/1" }, value, 1, true).await;
             sleep(5 * SECOND).await;
         }

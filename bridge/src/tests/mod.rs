@@ -57,12 +57,11 @@ struct Site {
     bridges: Bridges,
 }
 
-fn definitions(bridges: Value) -> Vec<(String, BridgeDefinition)> {
-    let all: BTreeMap<String, BridgeDefinition> = serde_json::from_value(bridges).unwrap();
+fn define(bridges: &Bridges, definitions: Value) {
+    let all: BTreeMap<String, Option<BridgeDefinition>> = serde_json::from_value(definitions).unwrap();
     for (name, definition) in &all {
-        definition.check(name).unwrap();
+        bridges.define(name, definition.as_ref()).unwrap();
     }
-    all.into_iter().collect()
 }
 
 impl Site {
@@ -74,8 +73,10 @@ impl Site {
         let options = Options { listeners: Vec::new(), ..options };
         let mut bridges = None;
         let broker = Broker::start_bridging(options, Anonymous, Open, |bridging| {
-            bridges =
-                Some(Bridges::start_with(bridging, definitions(configured), network.dialer(), network.below(1 << 60)));
+            let started = bridges.insert(Bridges::with_dialer(bridging, network.dialer(), network.below(1 << 60)));
+            define(started, configured);
+            started.run();
+            Ok(())
         });
         let site = Self { broker: Arc::new(broker.unwrap()), bridges: bridges.unwrap() };
         let broker = Arc::clone(&site.broker);

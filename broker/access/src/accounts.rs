@@ -19,8 +19,11 @@ use crate::{
     passwords::{Hash, Passwords},
 };
 
-const USER: &str = "user/";
-const RULE: &str = "rule/";
+/// Prefix of the keys of users.
+pub const USER: &str = "user/";
+
+/// Prefix of the keys of rules.
+pub const RULE: &str = "rule/";
 
 /// Key of the entry that is present while clients need a user name and a password.
 pub const REQUIRE_LOGIN: &str = "require/login";

@@ -25,6 +25,7 @@ pub mod grant;
 pub mod limits;
 pub mod login_backoff;
 pub mod passwords;
+mod permissions;
 mod preset;
 pub mod rights;
 
@@ -36,6 +37,7 @@ pub use self::{
     grant::{Grant, GrantError, Issuer},
     login_backoff::{Guess, Guesses, Lane, Source},
     passwords::{Hash, Kind, PasswordFileError, Passwords},
+    permissions::{Permissions, PermissionsError},
     preset::{Preset, PresetError},
     rights::Rights,
 };

@@ -93,6 +93,9 @@ pub enum StartError {
     /// The invitation in the cluster options cannot be redeemed.
     #[error("failed to join cluster: {0}")]
     Invitation(Diagnostic),
+    /// The host program's `prepare` function failed.
+    #[error("{0}")]
+    Prepare(Diagnostic),
     /// A defined queue cannot be created.
     #[error(transparent)]
     Queue(#[from] QueueError),
@@ -109,7 +112,7 @@ impl Hint for StartError {
             Self::Folder(error) => error.hint(),
             Self::Store { source, .. } => source.hint(),
             Self::Cluster { source, .. } => bind_hint(source),
-            Self::Invitation(error) => error.hint.clone(),
+            Self::Invitation(error) | Self::Prepare(error) => error.hint.clone(),
             Self::Queue(error) => error.hint(),
             Self::Random => None,
         }
@@ -152,18 +155,21 @@ impl Broker {
         decider: impl Decider,
         prepare: impl FnOnce(&Node),
     ) -> Result<Self, StartError> {
-        Self::start_bridging(options, authenticator, decider, |bridging| prepare(bridging.node()))
+        Self::start_bridging(options, authenticator, decider, |bridging| {
+            prepare(bridging.node());
+            Ok(())
+        })
     }
 
     /// Starts a broker like [`start_with`](Self::start_with), and lets `prepare` start bridges as well.
     ///
     /// # Errors
-    /// Fails in the same cases as [`start`](Self::start).
+    /// Fails in the same cases as [`start`](Self::start), or if `prepare` fails. No listener is opened then.
     pub fn start_bridging(
         options: Options,
         authenticator: impl Authenticator,
         decider: impl Decider,
-        prepare: impl FnOnce(&Bridging),
+        prepare: impl FnOnce(&Bridging) -> Result<(), Diagnostic>,
     ) -> Result<Self, StartError> {
         let mut secret = [0; 32];
         primer::internal::system::fill_secret(&mut secret).map_err(|_| StartError::Random)?;
@@ -187,7 +193,7 @@ impl Broker {
         admin::accounts::serve(&hub);
         cluster::start(&hub);
         hub.plane.node.backend().run_cluster();
-        prepare(&Bridging(Arc::clone(&hub)));
+        prepare(&Bridging(Arc::clone(&hub))).map_err(StartError::Prepare)?;
         match hub.plane.node.cluster().cloned() {
             Some(cluster) => {
                 let hub = Arc::clone(&hub);

@@ -5,20 +5,26 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use primer::internal::frontend::{DefinitionKey, DefinitionKind};
 use primer_diagnostic::Diagnostic;
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
 };
 
-use super::{Setting, setting, unknown_names};
+use super::{
+    Setting, setting, unknown_names,
+    variables::{Expander, Scope},
+};
 use crate::{
     bridges::{self, BridgeRule},
+    definitions::json_of,
     logs::{self, LogRule},
     mosquitto,
     problem::{Origin, Problems, hinted, line_of},
     queues::{self, QueueRule},
-    schema::{self, Given, Transport},
+    schema::{self, Form, Given, Transport},
+    site::{self, Defined},
 };
 
 /// Values of one file.
@@ -29,6 +35,7 @@ pub(super) struct FileLayer {
     pub(super) queues: Vec<QueueRule>,
     pub(super) logs: Vec<(String, LogRule)>,
     pub(super) bridges: Vec<(String, BridgeRule)>,
+    pub(super) definitions: Vec<(DefinitionKey, Defined)>,
     pub(super) include: Option<(PathBuf, Origin)>,
 }
 
@@ -37,13 +44,14 @@ struct FileReader<'a> {
     file: &'a Path,
     text: &'a str,
     is_first: bool,
+    scope: Scope<'a>,
     problems: &'a mut Problems,
     layer: FileLayer,
 }
 
 /// Reads a file. Only the first file may include other files.
-pub(super) fn read(file: &Path, text: &str, is_first: bool, problems: &mut Problems) -> FileLayer {
-    let mut reader = FileReader { file, text, is_first, problems, layer: FileLayer::default() };
+pub(super) fn read(file: &Path, text: &str, is_first: bool, scope: Scope<'_>, problems: &mut Problems) -> FileLayer {
+    let mut reader = FileReader { file, text, is_first, scope, problems, layer: FileLayer::default() };
     if let Some(table) = reader.parse() {
         reader.root(&table);
     }
@@ -51,8 +59,8 @@ pub(super) fn read(file: &Path, text: &str, is_first: bool, problems: &mut Probl
 }
 
 /// Reads a file that may contain only queues.
-pub(super) fn queues_of(file: &Path, text: &str, problems: &mut Problems) -> Vec<QueueRule> {
-    let mut reader = FileReader { file, text, is_first: false, problems, layer: FileLayer::default() };
+pub(super) fn queues_of(file: &Path, text: &str, scope: Scope<'_>, problems: &mut Problems) -> Vec<QueueRule> {
+    let mut reader = FileReader { file, text, is_first: false, scope, problems, layer: FileLayer::default() };
     let Some(table) = reader.parse() else { return Vec::new() };
     for (key, value) in &table {
         if key.get_ref() == "queues" {
@@ -71,18 +79,24 @@ pub(super) fn queues_of(file: &Path, text: &str, problems: &mut Problems) -> Vec
 /// Cuts a line before its first string, which may be a password, or before a secret value, which may lack its quotes.
 fn without_texts(line: &str) -> String {
     let key = line.split_once('=').map_or("", |(key, _)| key.trim_end());
-    let is_secret = ["secret", "join", "authorization", "url"].into_iter().any(|name| key.ends_with(name));
+    let is_secret = ["password", "secret", "join", "authorization", "url"].into_iter().any(|name| key.ends_with(name));
     let is_hidden = line.starts_with("users") || (is_secret && !key.contains(['"', '\'']));
     let end = if is_hidden { line.find('=').map(|at| at + 1) } else { line.find(['"', '\'']) };
     end.and_then(|end| line.get(..end)).map_or_else(|| line.to_owned(), |begin| format!("{begin}..."))
 }
 
 impl<'a> FileReader<'a> {
-    /// Parses the text as TOML; reports all syntax errors and returns `None` if the text is invalid.
+    /// Parses the text as TOML and expands its variables. Reports all errors and returns `None` if there are any.
     fn parse(&mut self) -> Option<DeTable<'a>> {
         let (table, errors) = DeTable::parse_recoverable(self.text);
         if errors.is_empty() {
-            return Some(table.into_inner());
+            let mut table = table.into_inner();
+            let faults = self.problems.faults.len();
+            Expander { scope: self.scope, file: self.file, text: self.text, problems: self.problems }
+                .table(&mut table, &[]);
+            let is_valid = self.problems.faults.len() == faults;
+            self.problems.has_unknown_table |= !is_valid;
+            return is_valid.then_some(table);
         }
         if let Some(line) = mosquitto::first_line_of_one(self.text) {
             let file = self.file.display();
@@ -113,6 +127,10 @@ impl<'a> FileReader<'a> {
                 "logs" => self.layer.logs.extend(logs::read(self.file, self.text, value, self.problems)),
                 "bridges" => self.layer.bridges.extend(bridges::read(self.file, self.text, value, self.problems)),
                 "listeners" => self.listeners(key, value),
+                "require" => self.definitions(DefinitionKind::Requirement, key, value),
+                "users" => self.definitions(DefinitionKind::User, key, value),
+                "groups" => self.definitions(DefinitionKind::Group, key, value),
+                "acl" => self.definitions(DefinitionKind::Acl, key, value),
                 _ if schema::section(name).is_some() => self.section(name, key, value),
                 _ => {
                     self.problems.has_unknown_table = true;
@@ -126,13 +144,50 @@ impl<'a> FileReader<'a> {
         let Some(values) = value.get_ref().as_table() else {
             return self.fault(at.span(), table, format!("must be a table, such as [{table}]"));
         };
+        // `[devices]` and `[rules]` contain both settings and definitions. None of their settings is a table.
+        let kind = DefinitionKind::ALL.into_iter().find(|kind| kind.table() == table);
         for (key, value) in values {
             let name = key.get_ref().as_ref();
-            match schema::find(&format!("{table}.{name}")) {
-                Some(found) => self.value(&format!("{table}.{name}"), found, key.span(), value.get_ref()),
-                None => self.fault(key.span(), &format!("{table}.{name}"), unknown_names::key(table, name)),
+            match (kind.filter(|_| value.get_ref().is_table()), schema::find(&format!("{table}.{name}"))) {
+                (Some(kind), _) => self.definition(kind.key(name), key.span(), value),
+                (None, Some(found)) => self.value(&format!("{table}.{name}"), found, key.span(), value),
+                (None, None) => self.fault(key.span(), &format!("{table}.{name}"), unknown_names::key(table, name)),
             }
         }
+    }
+
+    fn definitions(
+        &mut self,
+        kind: DefinitionKind,
+        at: &Spanned<std::borrow::Cow<'_, str>>,
+        value: &Spanned<DeValue<'_>>,
+    ) {
+        let Some(values) = value.get_ref().as_table() else {
+            let table = kind.table();
+            return self.fault(at.span(), table, format!("must be a table, such as [{table}.NAME]"));
+        };
+        for (key, value) in values {
+            self.definition(kind.key(key.get_ref()), key.span(), value);
+        }
+    }
+
+    fn definition(&mut self, key: DefinitionKey, at: Range<usize>, value: &Spanned<DeValue<'_>>) {
+        let origin = self.origin(at.start);
+        let mut secrets = ["password", "secret"].into_iter().filter_map(|name| value.get_ref().get(name));
+        if secrets.any(|secret| !self.has_variable(secret)) {
+            let hint = r#"use a hash, or a reference such as "${file:PATH}" or "${VARIABLE}""#;
+            self.problems.warn(&origin, key.to_string(), hinted("contains a plaintext secret", hint));
+        }
+        let folder = self.file.parent().unwrap_or(Path::new(""));
+        match json_of(value).and_then(|value| site::check(&key, value, folder, self.scope.machine)) {
+            Ok(value) => self.layer.definitions.push((key, Defined { value, origin })),
+            Err(error) => self.problems.fault(&origin, key.to_string(), error),
+        }
+    }
+
+    /// Returns true if the value contained a variable before it was expanded.
+    fn has_variable(&self, value: &Spanned<DeValue<'_>>) -> bool {
+        self.text.get(value.span()).is_some_and(|source| source.contains("${"))
     }
 
     fn listeners(&mut self, at: &Spanned<std::borrow::Cow<'_, str>>, value: &Spanned<DeValue<'_>>) {
@@ -187,7 +242,7 @@ impl<'a> FileReader<'a> {
         for (key, value) in values {
             let name = key.get_ref().as_ref();
             match schema::find(&format!("{table}.{name}")) {
-                Some(found) => self.value(&format!("{table}.{name}"), found, key.span(), value.get_ref()),
+                Some(found) => self.value(&format!("{table}.{name}"), found, key.span(), value),
                 None => {
                     let says = unknown_names::listener_key(transport, listener, name);
                     self.fault(key.span(), &format!("{table}.{name}"), says);
@@ -196,10 +251,14 @@ impl<'a> FileReader<'a> {
         }
     }
 
-    fn value(&mut self, name: &str, key: &'static schema::Key, at: Range<usize>, value: &DeValue<'_>) {
+    fn value(&mut self, name: &str, key: &'static schema::Key, at: Range<usize>, value: &Spanned<DeValue<'_>>) {
         let origin = self.origin(at.start);
         let folder = self.file.parent().unwrap_or(Path::new(""));
-        let read = setting(name, key, Given::Toml(value), folder, origin, self.problems);
+        // TOML only allows a variable inside a string, even if it stands for a number.
+        let is_scalar = matches!(key.form, Form::Boolean | Form::Integer);
+        let word = value.get_ref().as_str().filter(|_| is_scalar && self.has_variable(value));
+        let read =
+            setting(name, key, word.map_or(Given::Toml(value.get_ref()), Given::Word), folder, origin, self.problems);
         self.layer.settings.extend(read);
     }
 

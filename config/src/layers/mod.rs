@@ -4,14 +4,18 @@
 mod environment;
 mod file;
 mod unknown_names;
+pub(crate) mod variables;
 
 use std::{
-    collections::BTreeMap,
     io,
     net::IpAddr,
     path::{Path, PathBuf},
 };
 
+use primer::internal::frontend::DefinitionKey;
+use primer_diagnostic::Diagnostic;
+
+use self::variables::Scope;
 use crate::{
     Machine,
     bridges::BridgeRule,
@@ -20,6 +24,7 @@ use crate::{
     problem::{Origin, Problems},
     queues::QueueRule,
     schema::{Checked, FlagArgument, Given, Key, Transport},
+    site::Defined,
 };
 
 pub use self::environment::ip_address;
@@ -68,18 +73,15 @@ pub(crate) struct Layers {
     pub(crate) queues: Vec<QueueRule>,
     pub(crate) logs: Vec<(String, LogRule)>,
     pub(crate) bridges: Vec<(String, BridgeRule)>,
+    /// All other definitions.
+    pub(crate) definitions: Vec<(DefinitionKey, Defined)>,
     pub(crate) shortcuts: Shortcuts,
 }
 
 /// Reads all layers. Values with faults are left out.
-pub(crate) fn read(
-    flags: &Flags,
-    environment: &BTreeMap<String, String>,
-    machine: &dyn Machine,
-    problems: &mut Problems,
-) -> Layers {
+pub(crate) fn read(flags: &Flags, scope: Scope<'_>, problems: &mut Problems) -> Layers {
     let mut layers = Layers::default();
-    let (of_environment, mut shortcuts) = environment::read(environment, machine, problems);
+    let (of_environment, mut shortcuts) = environment::read(scope.variables, scope.machine, problems);
     let flag = |name: &str| Origin::Flag(format!("--{name}"));
     let of_flags = Shortcuts {
         port: flags.port.map(|port| (port, flag("port"))),
@@ -92,30 +94,32 @@ pub(crate) fn read(
     shortcuts.queues = of_flags.queues.or(shortcuts.queues);
     shortcuts.config = of_flags.config.or(shortcuts.config);
     if let Some((file, origin)) = &shortcuts.config {
-        read_file(file, origin, machine, problems, &mut layers);
+        read_file(file, origin, scope, problems, &mut layers);
     }
     layers.settings.extend(of_environment);
     layers.settings.extend(of_keys(flags, problems));
     if let Some((file, origin)) = &shortcuts.queues {
-        let text = text_of(file, origin, machine, problems);
-        layers.queues.extend(text.into_iter().flat_map(|text| file::queues_of(file, &text, problems)));
+        let text = text_of(file, origin, scope.machine, problems);
+        layers.queues.extend(text.into_iter().flat_map(|text| file::queues_of(file, &text, scope, problems)));
     }
     layers.shortcuts = shortcuts;
     layers
 }
 
 /// Reads a file and its included files.
-fn read_file(file: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut Problems, layers: &mut Layers) {
+pub(crate) fn read_file(file: &Path, origin: &Origin, scope: Scope<'_>, problems: &mut Problems, layers: &mut Layers) {
+    let machine = scope.machine;
     let mut files = vec![(file.to_owned(), origin.clone())];
     let mut is_first = true;
     while let Some((file, origin)) = files.pop() {
         let Some(text) = text_of(&file, &origin, machine, problems) else { continue };
-        let read = file::read(&file, &text, is_first, problems);
+        let read = file::read(&file, &text, is_first, scope, problems);
         layers.settings.extend(read.settings);
         layers.listeners.extend(read.listeners);
         layers.queues.extend(read.queues);
         layers.logs.extend(read.logs);
         layers.bridges.extend(read.bridges);
+        layers.definitions.extend(read.definitions);
         if let Some((pattern, origin)) = read.include {
             let mut included = included(&pattern, &origin, machine, problems);
             included.reverse();
@@ -157,13 +161,17 @@ fn included(pattern: &Path, origin: &Origin, machine: &dyn Machine, problems: &m
 }
 
 fn text_of(file: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut Problems) -> Option<String> {
+    read_text(file, machine).map_err(|error| problems.fault(origin, "", error)).ok()
+}
+
+pub(crate) fn read_text(file: &Path, machine: &dyn Machine) -> Result<String, Diagnostic> {
     let text = machine.read(file).and_then(|text| {
         if text.len() as u64 > FILE_BYTES_MAX {
             return Err(io::Error::other(format!("file is larger than {} MiB", FILE_BYTES_MAX >> 20)));
         }
         Ok(text)
     });
-    text.map_err(|error| problems.fault(origin, "", format!("failed to read {}: {error}", file.display()))).ok()
+    text.map_err(|error| format!("failed to read {}: {error}", file.display()).into())
 }
 
 /// Reads the command-line options that stand for keys.

@@ -11,8 +11,17 @@ use crate::{
 
 /// Returns the message for an unknown table.
 pub(super) fn table(name: &str) -> Diagnostic {
-    let known =
-        sections().iter().map(|section| section.name).chain(["listeners", "queues", "logs", "bridges", "include"]);
+    let known = sections().iter().map(|section| section.name).chain([
+        "listeners",
+        "queues",
+        "logs",
+        "bridges",
+        "users",
+        "groups",
+        "acl",
+        "require",
+        "include",
+    ]);
     let of_another = named_keys().find(|(whole, _)| whole.ends_with(&format!(".{name}")));
     match (nearest(name, known), of_another) {
         (Some(meant), _) => did_you_mean("unknown table", meant),
@@ -25,7 +34,10 @@ pub(super) fn table(name: &str) -> Diagnostic {
             let names: Vec<&str> = sections().iter().map(|section| section.name).collect();
             hinted(
                 "unknown table",
-                format!("valid tables are {}, bridges, logs, listeners and queues", names.join(", ")),
+                format!(
+                    "valid tables are {}, acl, groups, require, users, bridges, logs, listeners and queues",
+                    names.join(", ")
+                ),
             )
         }
     }

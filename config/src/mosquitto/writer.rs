@@ -126,6 +126,7 @@ impl Written {
                 let _ = writeln!(text, "{name} = {value}");
             }
         }
+        let mut text = crate::layers::variables::escape(&text);
         for (name, definition) in &self.bridges {
             let _ = write!(text, "\n{}", bridges::to_toml(name, definition));
         }

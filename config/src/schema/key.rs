@@ -130,7 +130,7 @@ impl Key {
         let is_path = matches!(self.form, Form::File | Form::Folder | Form::NewPath);
         if is_path && value.as_str().is_some_and(|path| path.starts_with(['~', '$'])) {
             let message = mismatch("must not start with `~` or `$`", got.as_deref()).message;
-            return Err(hinted(message, "write out the full path; `~` and environment variables are not expanded"));
+            return Err(hinted(message, "write out the full path; in a file, you can also use `${HOME}`"));
         }
         self.check(self.normalized(value, folder)).map_err(|requirement| mismatch(&requirement, got.as_deref()))
     }

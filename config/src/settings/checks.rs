@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, path::Path};
 
+use primer::internal::frontend::DefinitionKind;
 use toml::Value;
 
 use super::{Loaded, allows_anonymous, has_logins, listeners::own_files};
@@ -10,6 +11,7 @@ use crate::{
     effective::{Entry, Listener, listener_keys},
     problem::{Origin, Problems, hinted},
     schema::{Form, Transport, named_keys},
+    site,
 };
 
 /// Runs the checks that only depend on a single setting or listener.
@@ -34,6 +36,7 @@ pub(super) fn run_global(loaded: Loaded<'_>, problems: &mut Problems) {
     }
     check_addresses(loaded, problems);
     check_access(loaded, problems);
+    check_access_sources(loaded, problems);
     check_cluster(loaded, problems);
     let storage = &loaded.tables.storage;
     if storage.disk_limit.is_some() && storage.directory.is_none() && !problems.has("storage") {
@@ -159,7 +162,8 @@ fn check_access(loaded: Loaded<'_>, problems: &mut Problems) {
     if ["access", "jwt", "hook"].into_iter().any(|table| problems.has(table)) {
         return;
     }
-    let by_default = allows_anonymous(loaded.tables);
+    let login = loaded.effective.definitions.get(&DefinitionKind::Requirement.key("login"));
+    let by_default = allows_anonymous(loaded.tables) && login.is_none_or(|login| login.value != true);
     for listener in loaded.listeners {
         let by_files = own_files(listener).map(|files| files.allows_anonymous(by_default));
         if listener.keys.common.allow_anonymous.or(by_files).unwrap_or(by_default) {
@@ -170,10 +174,32 @@ fn check_access(loaded: Loaded<'_>, problems: &mut Problems) {
     }
 }
 
-fn can_know_users(Loaded { tables, listeners, .. }: Loaded<'_>, listener: &Listener) -> bool {
+/// Reports definitions that would compete with mosquitto's files or with `access.users`.
+fn check_access_sources(Loaded { tables, effective, .. }: Loaded<'_>, problems: &mut Problems) {
+    let all = &effective.definitions;
+    let required = |name| all.get_key_value(&DefinitionKind::Requirement.key(name)).filter(|(_, it)| it.value == true);
+    let users = site::first_password(all).or_else(|| required("login"));
+    let rules = site::first_permission(all).or_else(|| required("acl"));
+    let access = &tables.access;
+    let mut conflicts = vec![
+        ("password_file", users.filter(|_| access.password_file.is_some())),
+        ("acl_file", rules.filter(|_| access.acl_file.is_some())),
+        ("dynamic_security_file", users.or(rules).filter(|_| access.dynamic_security_file.is_some())),
+    ];
+    let listed = access.users.iter().map(|(name, _)| all.get_key_value(&DefinitionKind::User.key(name)));
+    conflicts.extend(listed.map(|user| ("users", user.filter(|(_, defined)| defined.has_secret()))));
+    for (setting, (key, defined)) in conflicts.into_iter().filter_map(|(setting, found)| Some((setting, found?))) {
+        let says = hinted(format!("conflicts with `access.{setting}`"), "use only one of the two");
+        problems.fault(&defined.origin, key.to_string(), says);
+    }
+}
+
+fn can_know_users(Loaded { tables, listeners, effective }: Loaded<'_>, listener: &Listener) -> bool {
     // The users of `primer user` are in the data directory, or at other nodes.
-    let may_have_accounts =
-        tables.storage.directory.is_some() || tables.cluster.join.is_some() || tables.cluster.secret.is_some();
+    let may_have_accounts = tables.storage.directory.is_some()
+        || tables.cluster.join.is_some()
+        || tables.cluster.secret.is_some()
+        || effective.definitions.values().any(site::Defined::has_secret);
     let has_users = own_files(listener).map_or(has_logins(tables) || may_have_accounts, |files| files.has_users());
     // An operator can add devices, which then have their secrets.
     let may_have_devices = tables.devices.registry && listeners.iter().any(|other| other.keys.unix.operators);

@@ -29,14 +29,15 @@ use primer_mqtt::codec::packet::QoS;
 
 use self::memory::MemoryLimits;
 use crate::{
-    Machine, bridges,
+    Machine,
     effective::{Effective, Entry, Listener, table_of},
-    layers::{self, Flags},
+    layers::{self, Flags, variables::Scope},
     problem::{Faults, Origin, Problem, Problems},
     schema::{
         Transport,
         tables::{DeniedPublish, Links, LogFormat, Overflow, Share, SyncPoint, Tables},
     },
+    site::{HOSTNAME, NODE_NAME},
     values::{Filters, optional},
 };
 
@@ -117,6 +118,8 @@ pub struct Settings {
     pub log: Log,
     /// Options of the HTTP server.
     pub http: http::Http,
+    /// Values of the built-in variables.
+    pub variables: BTreeMap<String, String>,
     /// Problems that do not make the configuration invalid.
     pub warnings: Vec<Problem>,
     /// Effective value and origin of each key.
@@ -126,7 +129,7 @@ pub struct Settings {
 /// Difference between two configurations in one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
-    /// Full name of the key; `queues.PATTERN` for a queue, `listeners.KIND.NAME` for an added or removed listener.
+    /// Full name of the key; `listeners.KIND.NAME` for an added or removed listener.
     pub name: String,
     /// True if a running broker applies the new value.
     pub is_live: bool,
@@ -154,13 +157,23 @@ impl Loaded<'_> {
 }
 
 /// Loads the configuration: the defaults, the file with its included files, the environment, the command line.
+/// `environment` must include [`HOSTNAME`].
 ///
 /// # Errors
 /// All faults, each in one line with its place.
 pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn Machine) -> Result<Settings, Faults> {
-    let mut problems = Problems::default();
-    let layers = layers::read(flags, environment, machine, &mut problems);
-    let effective = Effective::new(layers, &mut problems);
+    let read = |node_name: &str| {
+        let mut variables = environment.clone();
+        variables.insert(NODE_NAME.to_owned(), node_name.to_owned());
+        let mut problems = Problems::default();
+        let layers = layers::read(flags, Scope { variables: &variables, machine }, &mut problems);
+        (Effective::new(layers, &mut problems), problems)
+    };
+    // Files can refer to the node name, which any layer can set, so a first pass finds that name.
+    let host_name = environment.get(HOSTNAME).cloned().unwrap_or_default();
+    let node_name = String::clone(&read(&host_name).0.tables().node.name);
+    let node_name = if node_name == DEFAULT_NAME { host_name.clone() } else { node_name };
+    let (effective, mut problems) = read(&node_name);
     let tables = effective.tables();
     let listeners = effective.enabled_listeners();
     let loaded = Loaded { tables: &tables, listeners: &listeners, effective: &effective };
@@ -191,6 +204,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
         drain_timeout: *tables.node.drain_timeout,
         log: Log { level: tables.log.level.name().to_owned(), is_json: tables.log.format == LogFormat::Json },
         http: http::options(loaded),
+        variables: [(HOSTNAME.to_owned(), host_name), (NODE_NAME.to_owned(), node_name)].into(),
         warnings: problems.warnings,
         effective,
     })
@@ -224,8 +238,8 @@ impl Settings {
             && self.effective.origin("listeners.tcp.default.bind") == Origin::Default
     }
 
-    /// Returns the differences between this configuration and a new configuration. Certificates with unchanged paths
-    /// are not listed, although a reload reads them again.
+    /// Returns the differences between this configuration and a new configuration. Definitions are not
+    /// compared, and neither are certificates with unchanged paths.
     #[must_use]
     pub fn differences(&self, new: &Self) -> Vec<Difference> {
         let old = &self.effective;
@@ -246,59 +260,8 @@ impl Settings {
                 differences.push(Difference { name, is_live: true, says: says.to_owned() });
             }
         }
-        let removed = old
-            .logs
-            .keys()
-            .filter(|name| !new.logs.contains_key(*name))
-            .map(|name| (name, "removed; the log is kept until you delete it"));
-        let defined = new
-            .logs
-            .iter()
-            .filter(|(name, rule)| old.logs.get(*name).is_none_or(|old| old.definition != rule.definition));
-        for (name, says) in removed.chain(defined.map(|(name, _)| (name, "definition updated"))) {
-            differences.push(Difference {
-                name: crate::queues::table_key("logs", name),
-                is_live: true,
-                says: says.to_owned(),
-            });
-        }
-        differences.extend(bridge_differences(old, new));
-        let rule = |those: &Effective, pattern: &str| {
-            those.queues().find(|rule| rule.pattern == pattern).map(|rule| rule.definition.clone())
-        };
-        let mut patterns: Vec<&str> = old.queues().chain(new.queues()).map(|rule| rule.pattern.as_str()).collect();
-        patterns.sort_unstable();
-        patterns.dedup();
-        for pattern in patterns {
-            // A running node accepts new definitions, but does not remove any.
-            let (is_live, says) = match (rule(old, pattern), rule(new, pattern)) {
-                (Some(before), Some(after)) if before == after => continue,
-                (Some(_), Some(_)) => (true, "changed; applies to new queues only"),
-                (Some(_), None) => (false, "removed"),
-                _ => (true, "added"),
-            };
-            let name = crate::queues::key_of(pattern);
-            differences.push(Difference { name, is_live, says: says.to_owned() });
-        }
         differences
     }
-}
-
-/// Returns the differences of the bridges. A running broker applies each difference.
-fn bridge_differences(old: &Effective, new: &Effective) -> Vec<Difference> {
-    let removed = old.bridges.keys().filter(|name| !new.bridges.contains_key(*name));
-    let removed = removed.map(|name| (name, "removed; unsent messages remain in its queues".to_owned()));
-    let defined = new.bridges.iter().filter_map(|(name, rule)| {
-        let Some(before) = old.bridges.get(name) else { return Some((name, "added".to_owned())) };
-        let keys = bridges::changed_keys(&before.definition, &rule.definition);
-        (!keys.is_empty()).then(|| (name, format!("changed {}", keys.join(", "))))
-    });
-    let difference = |(name, says): (&String, String)| Difference {
-        name: crate::queues::table_key("bridges", name),
-        is_live: true,
-        says,
-    };
-    removed.chain(defined).map(difference).collect()
 }
 
 fn access(Loaded { tables, listeners, .. }: Loaded<'_>) -> Access {
@@ -339,12 +302,10 @@ fn by_topic<P: Copy>(lists: [(&Filters, P); 3]) -> Vec<(String, P)> {
     pairs.collect()
 }
 
-fn broker(Loaded { tables, listeners, effective }: Loaded<'_>, machine: &dyn Machine) -> Options {
+fn broker(Loaded { tables, listeners, .. }: Loaded<'_>, machine: &dyn Machine) -> Options {
     let Tables { node, access, mqtt, sessions, storage, devices, .. } = tables;
     let mut options = Options {
         listeners: listeners.iter().flat_map(listeners::options).collect(),
-        logs: effective.logs.iter().map(|(name, rule)| (name.clone(), rule.definition.clone())).collect(),
-        queues: effective.queues().map(|rule| (rule.pattern.clone(), rule.definition.clone())).collect(),
         node_name: node.name.clone(),
         data: data(tables, machine),
         durability: by_topic([

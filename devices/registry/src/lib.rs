@@ -12,6 +12,7 @@
 //! - `service` answers the broker, and `handler` the commands of operators;
 //! - `task` is the only writer to the store. The other modules reach it through `write_requests`.
 
+mod catalog;
 mod certificates;
 mod claims;
 pub mod commands;
@@ -35,6 +36,7 @@ use tokio::task::JoinHandle;
 
 use self::service::Service;
 pub use self::{
+    catalog::DeviceDefinition,
     certificates::{AuthorityError, CertificateAuthority},
     options::RegistryOptions,
 };
@@ -61,6 +63,12 @@ impl DeviceRegistry {
         handler::activity::serve(&service);
         handler::devices::serve_removals(&service);
         Self { task: primer::internal::system::spawn(task::run(Arc::clone(&service))), service }
+    }
+
+    /// Returns the catalog of registered devices.
+    #[must_use]
+    pub fn catalog(&self) -> Arc<dyn primer::internal::frontend::Catalog> {
+        Arc::new(catalog::DeviceCatalog(Arc::clone(&self.service)))
     }
 
     /// Changes [`RegistryOptions::remembered_max`] and [`RegistryOptions::grace`]. The other options are fixed at the

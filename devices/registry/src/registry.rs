@@ -38,7 +38,9 @@ struct Index {
 impl Index {
     fn change(&mut self, id: &str, before: Option<&Registration>, after: Option<&Registration>) {
         if let Some(before) = before {
-            before.secret.map(|secret| self.by_secret.remove(secret.prefix()));
+            // Another device may have taken over the secret already.
+            let own = before.secret.filter(|secret| self.by_secret.get(secret.prefix()) == Some(id.as_bytes()));
+            own.map(|secret| self.by_secret.remove(secret.prefix()));
             self.pending -= usize::from(before.stage == Stage::Pending);
             before.claim.iter().for_each(|key| *self.claimed.entry_ref(key).or_insert(1) -= 1);
             if let Some(user) = before.user.as_ref().filter(|user| *user != id)

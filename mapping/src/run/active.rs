@@ -43,12 +43,10 @@ pub(crate) enum ScriptRequest {
     Version(u32, String),
     /// New text from another node of the cluster.
     Common(String),
-    /// Removal by a command.
+    /// Removal by a command, or because the file was deleted.
     Gone,
     /// Removal at another node of the cluster.
     CommonGone,
-    /// Removal because the file is gone.
-    FileGone,
 }
 
 /// Result of a switch to a list of candidates.
@@ -86,7 +84,7 @@ impl Candidate {
     fn text(&self) -> Option<&str> {
         match &self.request {
             ScriptRequest::Text(text, _) | ScriptRequest::Version(_, text) | ScriptRequest::Common(text) => Some(text),
-            ScriptRequest::Gone | ScriptRequest::CommonGone | ScriptRequest::FileGone => None,
+            ScriptRequest::Gone | ScriptRequest::CommonGone => None,
         }
     }
 }
@@ -190,10 +188,9 @@ impl Active {
     fn texts_with(&self, candidates: &[Candidate]) -> BTreeMap<String, String> {
         let mut texts = self.library.active();
         for one in candidates {
-            match (one.text(), &one.request) {
-                (Some(text), _) => drop(texts.insert(one.name.clone(), text.to_owned())),
-                (None, ScriptRequest::FileGone) if !self.library.ends_with_its_file(&one.name) => {}
-                (None, _) => drop(texts.remove(&one.name)),
+            match one.text() {
+                Some(text) => drop(texts.insert(one.name.clone(), text.to_owned())),
+                None => drop(texts.remove(&one.name)),
             }
         }
         texts
@@ -212,7 +209,6 @@ impl Active {
         // First, so that a crash in between leaves the new text in the shared table for the next start.
         let sharing = match one.request {
             ScriptRequest::Common(_) | ScriptRequest::CommonGone => Ok(()),
-            ScriptRequest::FileGone if !self.library.ends_with_its_file(&one.name) => Ok(()),
             _ => common_scripts::share(&shared.node, &one.name, one.text()),
         };
         let Candidate { name, request } = one;
@@ -228,7 +224,6 @@ impl Active {
             }
             ScriptRequest::Version(number, _) => (Some(number), self.library.activate(&name, Some(number))),
             ScriptRequest::Gone | ScriptRequest::CommonGone => (None, self.library.activate(&name, None)),
-            ScriptRequest::FileGone => (None, self.library.unseen(&name)),
         };
         match number {
             Some(number) => switched.loaded.push((name, number)),
@@ -243,6 +238,12 @@ impl Active {
     /// Records the error of an unreadable file.
     pub(crate) fn unreadable(&mut self, name: &str, why: &str) {
         self.fail_file(name, why, why);
+    }
+
+    /// Records that a script's file was deleted.
+    pub(crate) fn forget_file(&mut self, name: &str) {
+        let kept = self.library.forget_file(name);
+        self.note(kept);
     }
 
     /// Replaces the running rules by the rules of a new set.

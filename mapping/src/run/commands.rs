@@ -61,6 +61,7 @@ pub(super) async fn beside<R: Send + 'static>(
 
 /// Activates a single candidate and waits until the change is durable.
 async fn switch(shared: &Arc<Shared>, one: Candidate) -> Result<Switched, CommandError> {
+    shared.node.backend().definition_files().check_unmanaged(&super::catalog::key_of(&one.name))?;
     let switched = beside(shared, move |shared| shared.active.lock().switch(shared, vec![one])).await?;
     if let Some((_, why)) = switched.failed.first() {
         return Err(why.clone().into());

@@ -171,22 +171,12 @@ impl Library {
         self.keep(name)
     }
 
-    /// Records that a file is gone. The script is no longer active, unless another text has been applied since.
-    pub(crate) fn unseen(&mut self, name: &str) -> Result<(), TableError> {
+    /// Records that a script's file was deleted. Does not deactivate the script.
+    pub(crate) fn forget_file(&mut self, name: &str) -> Result<(), TableError> {
         if let Some(script) = self.scripts.get_mut(name) {
-            let active = script.status.active.and_then(|number| script.version(number));
-            let stays = active.filter(|version| version.from == From::Applied).map(|version| version.number);
-            script.status = ScriptStatus { active: stays, ..ScriptStatus::default() };
+            script.status = ScriptStatus { active: script.status.active, ..ScriptStatus::default() };
         }
         self.keep(name)
-    }
-
-    /// Returns true if a script ends together with its file.
-    pub(crate) fn ends_with_its_file(&self, name: &str) -> bool {
-        self.scripts.get(name).is_some_and(|script| {
-            let active = script.status.active.and_then(|number| script.version(number));
-            active.is_some_and(|version| version.from == From::File)
-        })
     }
 
     /// Stores a version. The oldest inactive versions are removed if the table is full.

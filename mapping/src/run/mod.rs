@@ -6,6 +6,7 @@
 //! ```
 
 mod active;
+mod catalog;
 mod circuit_breaker;
 mod cluster_history;
 mod cluster_state;
@@ -172,12 +173,17 @@ impl Mapping {
         Self { shared, watch, follower }
     }
 
-    /// Activates a text as the new version of a script. The version stays active over restarts, until the file of the
-    /// script changes, if there is one.
+    /// Returns the catalog of scripts.
+    #[must_use]
+    pub fn catalog(&self) -> Arc<dyn primer::internal::frontend::Catalog> {
+        Arc::new(catalog::ScriptCatalog(Arc::clone(&self.shared)))
+    }
+
+    /// Activates a new version of a script. It stays active across restarts.
     ///
     /// # Errors
-    /// The script has an error, or conflicts with another script: the active rules are unchanged. Or the script is
-    /// active, but could not be stored.
+    /// Returns an error if the script is invalid, conflicts with another script, or is defined in a file; the active
+    /// rules are then unchanged. Also returns an error if the script is active but could not be stored.
     pub async fn apply(&self, name: &str, text: &str) -> Result<(), Diagnostic> {
         let request = ApplyScript { name: name.to_owned(), text: text.to_owned(), check: None };
         commands::apply(Arc::clone(&self.shared), request).await.map(drop).map_err(Diagnostic::from)

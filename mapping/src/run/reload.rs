@@ -1,12 +1,14 @@
 //! Reload of the directory: new, changed and removed scripts.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
+use primer::internal::frontend::{DefinitionFile, DefinitionKind, FileSource};
 use primer_diagnostic::Diagnostic;
 
 use super::{
     Shared,
     active::{Candidate, ScriptRequest},
+    catalog::key_of,
     directory::Texts,
     library::From,
 };
@@ -44,18 +46,21 @@ pub(crate) fn if_changed(shared: &Arc<Shared>) -> Reloaded {
 
 /// Reads the directory. With `again`, unchanged scripts with errors are tried again.
 pub(crate) fn now(shared: &Arc<Shared>, again: bool) -> Reloaded {
-    let texts = {
+    let (texts, directory) = {
         let mut folder = shared.folder.lock();
-        let Some(folder) = folder.as_mut() else { return Reloaded::default() };
+        let Some(folder) = folder.as_mut() else {
+            record_files(shared, Path::new(""), &Texts::new()); // the last process may have had a directory
+            return Reloaded::default();
+        };
         match folder.read() {
-            Ok(texts) => texts,
+            Ok(texts) => (texts, folder.directory().to_owned()),
             Err(error) => {
                 let file = folder.directory().display().to_string();
                 return Reloaded { failed: vec![(file, error.to_string())], ..Reloaded::default() };
             }
         }
     };
-    take_in(shared, texts, again)
+    take_in(shared, &directory, texts, again)
 }
 
 /// Reads tables and scripts on a thread where this delays no other task. Scripts with errors are tried again.
@@ -73,12 +78,39 @@ pub(crate) async fn beside(shared: &Arc<Shared>) -> Reloaded {
     })
 }
 
-fn take_in(shared: &Arc<Shared>, texts: Texts, again: bool) -> Reloaded {
+/// Records which scripts come from the directory, so that commands cannot change them.
+fn record_files(shared: &Shared, directory: &Path, texts: &Texts) {
+    let source = FileSource::RulesDirectory;
+    let file = |name: &String| {
+        let path = directory.join(name).display().to_string();
+        (key_of(name), DefinitionFile { path, source, has_secret: false, node: None })
+    };
+    let backend = shared.node.backend();
+    let files = texts.keys().map(file).collect();
+    if let Err(error) = backend.definition_files().record(&backend.name(), source, &[DefinitionKind::Rule], &files) {
+        tracing::error!(%error, "failed to protect the rules directory's scripts from changes by command");
+    }
+}
+
+fn take_in(shared: &Arc<Shared>, directory: &Path, mut texts: Texts, again: bool) -> Reloaded {
     let mut active = shared.active.lock();
+    let files = shared.node.backend().definition_files();
     let mut failed = Vec::new();
-    let gone = active.library.files().into_iter().filter(|name| !texts.contains_key(name));
-    let mut candidates: Vec<Candidate> =
-        gone.map(|name| Candidate { name, request: ScriptRequest::FileGone }).collect();
+    texts.retain(|name, _| {
+        let mut local = files.containing(&key_of(name)).into_iter().filter(|file| file.node.is_none());
+        let other = local.find(|file| file.source == FileSource::Configuration);
+        failed.extend(other.iter().map(|file| (name.clone(), format!("script is already defined in {file}"))));
+        other.is_none()
+    });
+    record_files(shared, directory, &texts);
+    let mut candidates = Vec::new();
+    for name in active.library.files().into_iter().filter(|name| !texts.contains_key(name)) {
+        active.forget_file(&name);
+        // Another file, on any node, may still define the script.
+        if files.containing(&key_of(&name)).is_empty() {
+            candidates.push(Candidate { name, request: ScriptRequest::Gone });
+        }
+    }
     for (name, text) in texts {
         let was_wrong = again && active.library.error(&name).is_some();
         match text {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, process::ExitCode};
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use primer_config::{Flags, Settings, explain};
+use primer_config::{Faults, Flags, Settings, explain};
 use primer_diagnostic::Diagnostic;
 
 use crate::{config_files, features, machine::ThisMachine, serve::ConfigFlags, system_service};
@@ -96,17 +96,31 @@ pub(crate) fn source(flags: &Flags) -> String {
 
 /// Reads the whole configuration. The error has a line for each fault.
 pub(crate) fn load(flags: &Flags) -> anyhow::Result<Settings> {
-    let mut environment = BTreeMap::new();
-    for (name, value) in std::env::vars_os() {
-        let Some(name) = name.to_str().filter(|name| name.starts_with("PRIMER_")) else { continue };
-        let Ok(value) = value.into_string() else { bail!("environment variable {name} is not valid UTF-8") };
-        environment.insert(name.to_owned(), value);
-    }
-    let settings = primer_config::load(flags, &environment, &ThisMachine).map_err(|faults| match &faults.0[..] {
-        // Several problems are listed with their hints between them; a single hint gets its own field.
-        [problem] => anyhow::Error::new(Diagnostic::from(problem)),
-        _ => faults.into(),
-    })?;
+    let settings = primer_config::load(flags, &environment()?, &ThisMachine).map_err(explain_faults)?;
     features::check(&settings)?;
     Ok(settings)
+}
+
+/// Returns the environment variables, with the machine's hostname as `HOSTNAME`, which shells do not export.
+pub(crate) fn environment() -> anyhow::Result<BTreeMap<String, String>> {
+    let mut environment = BTreeMap::new();
+    for (name, value) in std::env::vars_os() {
+        match (name.into_string(), value.into_string()) {
+            (Ok(name), Ok(value)) => drop(environment.insert(name, value)),
+            (Ok(name), Err(_)) if name.starts_with("PRIMER_") => {
+                bail!("environment variable {name} is not valid UTF-8")
+            }
+            _ => {}
+        }
+    }
+    environment.insert(primer_config::site::HOSTNAME.to_owned(), primer::internal::system::host_name());
+    Ok(environment)
+}
+
+/// Lists several problems with their hints between them. A single hint gets its own field.
+pub(crate) fn explain_faults(faults: Faults) -> anyhow::Error {
+    match &faults.0[..] {
+        [problem] => anyhow::Error::new(Diagnostic::from(problem)),
+        _ => faults.into(),
+    }
 }

@@ -44,9 +44,19 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
         faults.extend(serve::http::policy(settings, settings).err().map(describe));
     }
     faults.extend(bridge::files::faults(settings));
+    #[cfg(feature = "rules")]
+    faults.extend(script_errors(settings));
     let data = settings.broker.data.as_ref();
     faults.extend(data.and_then(|data| fault_of_directory(&data.directory)));
     faults
+}
+
+/// Compiles the scripts in `[rules.NAME]` tables.
+#[cfg(feature = "rules")]
+fn script_errors(settings: &Settings) -> Option<String> {
+    let all = settings.effective.definitions.iter();
+    let scripts = all.filter_map(|(key, it)| Some((format!("{}.rhai", key.name), it.value["script"].as_str()?)));
+    primer_mapping::Ruleset::load(&primer_mapping::Host::new(), &Vec::from_iter(scripts)).err().map(|it| it.to_string())
 }
 
 /// Returns a line for each listener whose address the machine does not have now. The broker serves the address as soon

@@ -18,12 +18,22 @@ pub(crate) struct Destructive<T: Args> {
 impl<T: Args> Destructive<T> {
     /// Returns the options once a person at a terminal has answered the question with yes.
     pub(crate) fn confirm(self, question: impl FnOnce(&T) -> String) -> anyhow::Result<T> {
-        if !self.yes && stdin().is_terminal() && stderr().is_terminal() {
-            eprint!("{} [y/N] ", question(&self.options));
-            let mut answer = String::new();
-            stdin().read_line(&mut answer)?;
-            ensure!(matches!(&*answer.trim().to_lowercase(), "y" | "yes"), "aborted; nothing was changed");
+        if !self.yes && is_interactive() {
+            ask(&question(&self.options))?;
         }
         Ok(self.options)
     }
+}
+
+pub(crate) fn is_interactive() -> bool {
+    stdin().is_terminal() && stderr().is_terminal()
+}
+
+/// Asks a question at the terminal, and fails unless the answer is yes.
+pub(crate) fn ask(question: &str) -> anyhow::Result<()> {
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    stdin().read_line(&mut answer)?;
+    ensure!(matches!(&*answer.trim().to_lowercase(), "y" | "yes"), "aborted; nothing was changed");
+    Ok(())
 }

@@ -11,8 +11,9 @@ use primer_config::schema::sections;
 use primer_diagnostic::Diagnostic;
 
 /// Headings of `primer --help`, each with its commands.
-const CHAPTERS: [(&str, &[&str]); 6] = [
+const CHAPTERS: [(&str, &[&str]); 7] = [
     ("Run a broker", &["serve", "init", "demo", "config", "reload", "import"]),
+    ("Site files", &["export", "diff", "apply"]),
     ("Send and receive", &["pub", "sub", "rr"]),
     ("Manage", &["queue", "log", "bridge", "rule", "client", "device", "cluster"]),
     ("Access control", &["user", "acl", "key", "ban", "context"]),

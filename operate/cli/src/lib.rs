@@ -46,6 +46,7 @@ mod report;
 mod rules;
 mod serve;
 mod settings;
+mod site;
 mod store;
 mod system_service;
 mod systemd;
@@ -85,6 +86,16 @@ enum Command {
     /// Reload the configuration of a running broker.
     #[command(disable_help_flag = true)]
     Reload(Box<control::Target>),
+    /// Print all users, permissions, devices, queues, logs, bridges and rules as TOML.
+    Export(Box<site::Export>),
+    /// Show what `primer apply` would change.
+    ///
+    /// Exits with status 3 if there are differences.
+    Diff(Box<site::Diff>),
+    /// Create and update definitions to match a file.
+    ///
+    /// If anything in the file is invalid, nothing is changed. Applying the same file again has no effect.
+    Apply(Box<site::Apply>),
     /// Convert a mosquitto.conf, or import the data in a mosquitto.db.
     #[cfg(feature = "tools")]
     Import(import::Import),
@@ -234,6 +245,9 @@ fn carry_out(command: Command) -> anyhow::Result<ExitCode> {
         Command::Demo(demo) => demo.run().map(success),
         Command::Config(what) => config::run(*what),
         Command::Reload(target) => reload::run(&target),
+        Command::Export(arguments) => site::export(&arguments).map(success),
+        Command::Diff(arguments) => site::diff(&arguments),
+        Command::Apply(arguments) => site::apply(&arguments).map(success),
         #[cfg(feature = "tools")]
         Command::Import(arguments) => import::run(&arguments),
         #[cfg(feature = "tools")]

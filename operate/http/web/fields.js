@@ -133,7 +133,7 @@ export const BRIDGE = [
       },
       { key: 'username', label: 'Username' },
       { key: 'password', label: 'Password', kind: 'secret' },
-      { key: 'client_id', label: 'Client ID', hint: 'HOST.NAME', isShown: isMqtt },
+      { key: 'client_id', label: 'Client ID', hint: 'HOST-ID.NAME', isShown: isMqtt },
       { key: 'sas_key', label: 'Device SAS key', kind: 'secret', isShown: hasScheme(/azure-devices/) },
       {
         key: 'body',

@@ -23,5 +23,7 @@ mod revocation;
 mod secrets;
 mod service;
 mod signer;
+mod site_files;
+mod site_round_trip;
 mod tokens;
 mod untrusted_text;

@@ -12,7 +12,7 @@ mod disk_limit;
 mod disk_queues;
 pub(crate) mod fixture;
 mod inbound;
-mod killing;
+pub(crate) mod killing;
 mod messages;
 mod mount;
 mod offline;

@@ -16,7 +16,8 @@ fn one_rule_adds_two_meters_and_hears_presence_and_alarms() {
         rule("broken", "broken", #{ timeout: 1 }, |msg| { loop { } });"#;
     let folder = Place::with("r.rhai", script);
     let broker = serve(&folder);
-    let mut client = Client::v5(broker.addr(), "client");
+    // A client with an assigned ID has no presence event, which could otherwise arrive before the pump's.
+    let mut client = Client::v5(broker.addr(), "");
     client.subscribe("out/total", 1);
     for (topic, watts, total) in [("solar/power", "600", "600"), ("meter/power", "-150.5", "449.5")] {
         client.publish(topic, watts, 1);

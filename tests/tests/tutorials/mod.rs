@@ -33,6 +33,12 @@ fn the_van_tutorial_works_as_written() {
 
 #[test]
 #[ignore = "needs namespaces, mosquitto and paho-mqtt"]
+fn fleet_tutorial_works_as_written() {
+    follow("docs/tutorials/fleet.md");
+}
+
+#[test]
+#[ignore = "needs namespaces, mosquitto and paho-mqtt"]
 fn the_python_jobs_tutorial_works_as_written() {
     follow("docs/tutorials/python-jobs.md");
 }

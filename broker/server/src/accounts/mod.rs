@@ -3,6 +3,7 @@
 //! broker's [`Guard`].
 
 pub(crate) mod ban_enforcement;
+pub(crate) mod catalog;
 pub(crate) mod files;
 pub(crate) mod markers;
 pub(crate) mod new_node;

@@ -5,14 +5,13 @@ use std::{path::Path, sync::Arc};
 
 use primer::internal::{
     cluster::Call,
-    frontend::{self, CommandError, Router},
+    frontend::{self, CommandError, DefinitionFiles, DefinitionKind, Router},
     system,
 };
 use primer_access::{
-    Hash, Kind,
+    Hash,
     accounts::{PRESENT, REQUIRE_LOGIN, REQUIRE_RULE, user_key},
     acl::Access,
-    passwords,
 };
 use primer_core::address::CONTROL;
 use primer_diagnostic::{Context as _, Diagnostic};
@@ -22,14 +21,13 @@ use tokio::time::timeout;
 use super::effective_rights;
 use crate::{
     access::Guard,
-    accounts::{TABLE, apply, follow_cluster, markers, new_node},
+    accounts::{TABLE, apply, catalog, follow_cluster, markers, new_node},
     commands::access::{
         AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
         GetAccess, GetRights, HANDLER, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement,
         SetRights,
     },
     lifecycle::user_removal,
-    limits::{MANAGED_RULES_MAX, MANAGED_USERS_MAX, USER_NAME_BYTES_MAX},
     session::hub::Hub,
 };
 
@@ -125,16 +123,12 @@ impl Context {
         Ok(AccessChanged { missing, is_kept: node.backend().storage().is_some(), warning })
     }
 
-    /// Checks that this node takes its users or its rules from the cluster, so that a change has an effect.
     fn check_source(&self, requirement: Requirement) -> Result<(), CommandError> {
-        let realm = self.guard.in_force();
-        let (file, what) = match requirement {
-            Requirement::Login => (realm.users_file, "users"),
-            Requirement::Rule => (realm.rules_file, "ACL rules"),
-        };
-        let Some(file) = file else { return Ok(()) };
-        Err(CommandError::invalid(format!("cannot change {what} because this node loads them from {}", file.display()))
-            .with_hint("edit the file and run `primer reload`, or import it with `primer acl import`"))
+        Ok(catalog::check_source(&self.guard, requirement)?)
+    }
+
+    fn files(&self) -> DefinitionFiles<'_> {
+        self.hub.plane.node.backend().definition_files()
     }
 
     fn check_source_of_user(&self, name: &str) -> Result<(), CommandError> {
@@ -161,15 +155,7 @@ impl Context {
 
     fn check_room(&self, new_users: usize, new_rules: usize) -> Result<(), Diagnostic> {
         let accounts = self.guard.accounts();
-        if accounts.users.users().len() + new_users > MANAGED_USERS_MAX {
-            return Err(Diagnostic::new(format!("user limit reached ({MANAGED_USERS_MAX})"))
-                .with_hint("register devices with `primer device create ID` instead of creating a user for each"));
-        }
-        if accounts.acl.rules() + new_rules > MANAGED_RULES_MAX {
-            return Err(Diagnostic::new(format!("ACL rule limit reached ({MANAGED_RULES_MAX})"))
-                .with_hint("replace per-user rules with a single rule that uses the %u placeholder"));
-        }
-        Ok(())
+        catalog::check_limits(accounts.users.users().len() + new_users, accounts.acl.rules() + new_rules)
     }
 
     /// Returns the reason why a rule makes no difference, if any.
@@ -271,15 +257,12 @@ async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged,
 
 async fn create_user(context: Context, request: CreateUser) -> Result<AccessChanged, CommandError> {
     let name = request.name.clone();
-    if !passwords::is_name(&name) || name.len() > USER_NAME_BYTES_MAX {
-        return Err(CommandError::invalid(format!("invalid username {name:?}")).with_hint(format!(
-            "a username must be 1 to {USER_NAME_BYTES_MAX} bytes long, must not contain colons or control characters, \
-             and must not start with # or start or end with a space"
-        )));
-    }
+    catalog::check_username(&name)?;
+    context.files().check_secret_unmanaged(&DefinitionKind::User.key(&name))?;
     let mut rules = Vec::new();
     if let Some(preset) = request.permissions {
         context.check_source(Requirement::Rule)?;
+        context.files().check_unmanaged(&DefinitionKind::User.key(&name))?;
         rules = rules_of(preset, &name, request.topic.as_deref())?;
     } else if request.topic.is_some() {
         return Err("`topic` requires `permissions`".into());
@@ -319,12 +302,14 @@ async fn set_password(context: Context, SetPassword(request): SetPassword) -> Re
     let name = request.name.clone();
     let hash = hash_of(request).await?;
     context.check_user_exists(&name)?;
+    context.files().check_secret_unmanaged(&DefinitionKind::User.key(&name))?;
     context.change(vec![(user_key(&name), Some(hash.to_string()))], None).await
 }
 
 async fn set_rights(context: Context, request: SetRights) -> Result<AccessChanged, CommandError> {
     let SetRights { name, permissions, topic } = request;
     context.check_source(Requirement::Rule)?;
+    context.files().check_unmanaged(&DefinitionKind::User.key(&name))?;
     if !context.guard.in_force().knows(&name) {
         return Err(user_not_found(&name));
     }
@@ -350,6 +335,7 @@ fn rules_of(preset: Preset, name: &str, topic: Option<&str>) -> Result<Vec<AclRu
 }
 
 async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Result<AccessChanged, CommandError> {
+    context.files().check_unmanaged(&DefinitionKind::User.key(&name))?;
     context.check_user_exists(&name)?;
     // A device or a certificate may have the same name, and must not gain what a rule denies it.
     let grants = context.grants_of(&name);
@@ -363,6 +349,9 @@ async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Resul
 async fn add_rule(context: Context, AddAclRule(rule): AddAclRule) -> Result<AccessChanged, CommandError> {
     rule.check().context("invalid ACL rule")?;
     context.check_source(Requirement::Rule)?;
+    if !context.guard.accounts().rules().any(|known| *known == rule) {
+        context.files().check_unmanaged(&catalog::key_of_rule(&rule))?;
+    }
     context.check_room(0, 1)?;
     // Also a rule that exists is written again, so that it wins against an earlier removal beyond a split.
     context.change(vec![present(rule.key())], context.why_idle(&rule)).await
@@ -374,6 +363,7 @@ async fn remove_rule(context: Context, RemoveAclRule(rule): RemoveAclRule) -> Re
         return Err(CommandError::not_found(format!("ACL rule not found: {rule}"))
             .with_hint("run `primer acl ls` to list rules"));
     }
+    context.files().check_unmanaged(&catalog::key_of_rule(&rule))?;
     let changed = context.change(vec![(rule.key(), None)], None).await?;
     Ok(AccessChanged { warning: context.why_idle(&rule), ..changed })
 }
@@ -386,6 +376,9 @@ async fn set_requirement(context: Context, request: SetRequirement) -> Result<Ac
         Requirement::Login => (REQUIRE_LOGIN, accounts.requires_login, guard.in_force().user_names().is_empty()),
         Requirement::Rule => (REQUIRE_RULE, accounts.requires_rule, accounts.acl.rules() == 0),
     };
+    if request.is_on != was_on {
+        context.files().check_unmanaged(&catalog::key_of_requirement(request.name))?;
+    }
     // This slip would stop a running plant.
     if request.is_on && !was_on && is_empty && guard.in_force().authorities.is_empty() {
         return Err(match request.name {
@@ -417,12 +410,6 @@ async fn hash_of(request: CreateUser) -> Result<Hash, CommandError> {
         (Some(password), None) if !password.is_empty() => password,
         _ => return Err("exactly one of `password` (non-empty) and `password_hash` is required".into()),
     };
-    let mut salt = vec![0; Kind::DEFAULT.salt_bytes()];
-    system::fill_secret(&mut salt)
-        .map_err(|_| CommandError::unavailable("failed to get random bytes from the operating system"))?;
-    let hashing = system::spawn_blocking(move || Hash::new(Kind::DEFAULT, password.as_bytes(), &salt));
-    hashing
-        .await
-        .map_err(|_| CommandError::stopping())?
-        .map_err(|error| format!("failed to hash password: {error}").into())
+    let hashing = system::spawn_blocking(move || catalog::hash_password(&password));
+    Ok(hashing.await.map_err(|_| CommandError::stopping())??)
 }

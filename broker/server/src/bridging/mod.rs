@@ -60,6 +60,23 @@ impl Bridging {
         &self.0.plane.node
     }
 
+    /// Returns a number that stays the same across restarts, and differs between machines and node names.
+    #[must_use]
+    pub fn machine_fingerprint(&self) -> u64 {
+        let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
+        let identity = format!("{machine_id} {} {}", crate::loops::machine::place(None), self.options().node_name);
+        primer_access::fingerprint(identity.as_bytes())
+            .bytes()
+            .fold(0, |hash: u64, byte| hash.wrapping_mul(31) ^ u64::from(byte))
+    }
+
+    /// Returns the catalog of users and ACL rules, or `None` if the host program has its own authenticator.
+    #[must_use]
+    pub fn account_catalog(&self) -> Option<Arc<dyn primer::internal::frontend::Catalog>> {
+        let guard = self.0.access.authenticator.guard()?.clone();
+        Some(Arc::new(crate::accounts::catalog::AccountCatalog { hub: Arc::clone(&self.0), guard }))
+    }
+
     /// Returns the options of the broker.
     #[must_use]
     pub fn options(&self) -> Arc<Options> {

@@ -4,3 +4,4 @@ pub mod access;
 pub mod cluster;
 pub mod config;
 pub mod logging;
+pub mod site;

@@ -6,7 +6,8 @@ use serde_json::Value;
 const SECRET_WORDS: [&str; 7] = ["password", "pwd", "secret", "token", "sas_key", "invit", "credential"];
 
 /// Fields that hold a secret under another name, or free-form content that may include one.
-const OPAQUE_FIELDS: [&str; 8] = ["join", "headers", "body", "text", "script", "state", "payload", "payloads"];
+const OPAQUE_FIELDS: [&str; 9] =
+    ["definitions", "join", "headers", "body", "text", "script", "state", "payload", "payloads"];
 
 /// Maximum characters of one value, so that a long value cannot push the others out of the entry.
 const VALUE_CHARS_MAX: usize = 128;

@@ -87,7 +87,8 @@ pub(crate) fn take_in(
     let identity = identity.clone();
     let topic = publication.topic.to_owned();
     let may_end_connection =
-        [crate::commands::access::TOPIC, crate::commands::cluster::TOPIC].contains(&publication.topic);
+        [crate::commands::access::TOPIC, crate::commands::cluster::TOPIC, crate::commands::site::TOPIC]
+            .contains(&publication.topic);
     if may_end_connection {
         answering.direct.set_awaits_answer(true);
     }

@@ -7,12 +7,16 @@ use std::{
 
 use primer::{
     Message,
-    internal::{cluster::Call, frontend::CommandError},
+    internal::{
+        cluster::Call,
+        frontend::{CommandError, DefinitionFiles, DefinitionKind},
+    },
 };
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::access::is_assigned;
 use primer_core::text::truncated;
 use primer_devices::registration::{Registration, Stage, is_id};
+use primer_diagnostic::Diagnostic;
 
 use super::{list::products, saved, unknown};
 use crate::{
@@ -58,6 +62,18 @@ impl Changes {
     }
 }
 
+pub(crate) fn check_id(id: &str) -> Result<(), Diagnostic> {
+    if !is_id(id) || is_assigned(id) || looks_like_secret(id) {
+        return Err(Diagnostic::new(format!("invalid device ID {:?}", truncated(id, 300)))
+            .with_hint("use 1 to 256 bytes of plain text that does not look like a secret or a broker-assigned ID"));
+    }
+    Ok(())
+}
+
+fn files(service: &Service) -> DefinitionFiles<'_> {
+    service.host.node().backend().definition_files()
+}
+
 /// Adds all of the devices, or none.
 pub(super) async fn add(service: Arc<Service>, request: AddDevices) -> Result<AddedDevices, CommandError> {
     let AddDevices { ids, user, groups, tags, secret } = request;
@@ -68,11 +84,8 @@ pub(super) async fn add(service: Arc<Service>, request: AddDevices) -> Result<Ad
     let mut seen = BTreeSet::new();
     let exists = |id: &str| CommandError::exists(format!("device {id:?} already exists"));
     for id in &ids {
-        if !is_id(id) || is_assigned(id) || looks_like_secret(id) {
-            return Err(CommandError::invalid(format!("invalid device ID {:?}", truncated(id, 300))).with_hint(
-                "use 1 to 256 bytes of plain text that does not look like a secret or a broker-assigned ID",
-            ));
-        }
+        check_id(id)?;
+        files(&service).check_unmanaged(&DefinitionKind::Device.key(id))?;
         if !seen.insert(id) || service.registry.get(id).is_some() {
             return Err(exists(id));
         }
@@ -94,6 +107,11 @@ pub(super) async fn add(service: Arc<Service>, request: AddDevices) -> Result<Ad
 pub(super) async fn update(service: Arc<Service>, request: UpdateDevice) -> Result<DeviceSecret, CommandError> {
     let UpdateDevice { id, user, groups, tags, secret } = request;
     let changes = Changes { user, groups, tags: tags.unwrap_or_default(), secret };
+    let key = DefinitionKind::Device.key(&id);
+    if changes.user.is_some() || changes.groups.is_some() || !changes.tags.is_empty() {
+        files(&service).check_unmanaged(&key)?;
+    }
+    files(&service).check_secret_unmanaged(&key)?;
     let mut secret = None;
     check_registered(&service, &id)?;
     service.registry.update(&id, |known| {
@@ -122,6 +140,7 @@ pub(super) async fn remove(service: Arc<Service>, request: RemoveDevice) -> Resu
     if !is_id(id) {
         return Err(unknown(id));
     }
+    files(&service).check_unmanaged(&DefinitionKind::Device.key(id))?;
     let attached =
         service.sparkplug.as_ref().map(|_| sparkplug::devices_of(&service.presences, id)).unwrap_or_default();
     let born = attached.iter().filter_map(|id| service.sparkplug.as_ref()?.product(id));

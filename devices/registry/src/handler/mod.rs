@@ -53,7 +53,7 @@ pub(crate) fn router(service: Weak<Service>) -> Router<Arc<Service>> {
 }
 
 /// Waits until the changes of the registry are on the disk. Commands that take rights away work without a disk as well.
-async fn saved(service: &Service) -> Result<(), CommandError> {
+pub(crate) async fn saved(service: &Service) -> Result<(), CommandError> {
     if !service.saver.durable().await {
         return Err(CommandError::not_stored());
     }

@@ -179,6 +179,7 @@ fn subject(handler: &'static str) -> &'static str {
         "access" => "users and ACL rules",
         "http" => "the HTTP server",
         "config" => "configuration",
+        "site" => "site definitions",
         other => other,
     }
 }

@@ -20,14 +20,19 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
+use primer::{
+    Node,
+    internal::frontend::{Catalog, DefinitionKind},
+};
 use primer_bridge::Bridges;
 use primer_broker::{Broker, bridging::Bridging};
-use primer_config::{Flags, Settings};
+use primer_config::{Flags, Settings, site::SiteDefinitions};
+use primer_diagnostic::Diagnostic;
 use primer_dump::backup::Backups;
 use primer_login::HookMemory;
 #[cfg(feature = "rules")]
 use primer_mapping::{Host, Mapping};
-use primer_registry::DeviceRegistry;
+use primer_registry::{CertificateAuthority, DeviceRegistry};
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(crate) use self::{
@@ -39,7 +44,14 @@ use self::{
     options::Process,
     reload::{InEffect, Running},
 };
-use crate::{config, features, systemd};
+use crate::{
+    config, features,
+    site::{
+        Site,
+        plan::{self, Plan},
+    },
+    systemd,
+};
 
 /// Time for a stop beyond the drain timeout, to close the store and write the last messages.
 const STOP_ROOM: Duration = Duration::from_secs(10);
@@ -66,7 +78,64 @@ struct Services {
     registry: Option<DeviceRegistry>,
     #[cfg(feature = "http")]
     admin: Option<primer_admin::Admin>,
+    site: Arc<Site>,
     _levels: Arc<log_level::LevelService>,
+}
+
+impl Services {
+    /// Starts the services and applies the configuration's definitions, before any client can connect.
+    fn start(
+        bridging: &Bridging,
+        settings: &Settings,
+        authority: Option<CertificateAuthority>,
+        levels: Arc<log_level::LevelService>,
+    ) -> Result<Self, Diagnostic> {
+        let node = bridging.node();
+        let bridges = Bridges::new(bridging);
+        let registry = settings.devices.as_ref().map(|it| DeviceRegistry::start(bridging, &it.options, authority));
+        let mut catalogs = Vec::from_iter(bridging.account_catalog());
+        catalogs.extend(registry.as_ref().map(DeviceRegistry::catalog));
+        catalogs.extend(node.backend().catalogs());
+        catalogs.push(bridges.catalog());
+        // Bridges and rules act as soon as they start, so what they depend on is applied first: a bridge must not
+        // connect to its old address, and a rule needs its queues and outboxes.
+        let all = settings.effective.definitions.clone().into_iter();
+        let (scripts, others) = all.partition(|(key, _)| key.kind == DefinitionKind::Rule);
+        apply_definitions(node, &catalogs, &others)?;
+        bridges.run();
+        let applied = catalogs.len();
+        #[cfg(feature = "rules")]
+        let mapping = Mapping::start(node, host_of_rules(settings.rule_limits), settings.rules.clone());
+        #[cfg(feature = "rules")]
+        catalogs.push(mapping.catalog());
+        apply_definitions(node, &catalogs[applied..], &scripts)?;
+        Ok(Self {
+            bridges,
+            #[cfg(feature = "rules")]
+            mapping,
+            registry,
+            #[cfg(feature = "http")]
+            admin: None,
+            site: Site::serve(node, catalogs, settings.variables.clone()),
+            _levels: levels,
+        })
+    }
+}
+
+fn apply_definitions(node: &Node, catalogs: &[Arc<dyn Catalog>], all: &SiteDefinitions) -> Result<(), Diagnostic> {
+    let plan = Plan::of_configuration(node, catalogs, all)?;
+    plan.commit()?;
+    for change in &plan.report.changes {
+        tracing::info!(definition = %change.key, change = plan::summarize(change), "applied definition");
+    }
+    plan.report.warnings.iter().for_each(|warning| tracing::warn!(%warning, "configuration warning"));
+    // Clients need not wait for this, because the next start applies the configuration again.
+    primer::internal::system::spawn(async move {
+        if let Err(error) = plan.flush().await {
+            tracing::warn!(%error, hint = error.hint, "definitions are not saved yet");
+        }
+    });
+    Ok(())
 }
 
 /// Runs the broker until SIGINT or SIGTERM.
@@ -78,7 +147,7 @@ pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
     let settings = config::load(&flags)?;
     let log = log::start(&settings.log)?;
     tracing::info!(source = config::source(&flags), "loaded configuration");
-    for warning in settings.warnings.iter().map(primer_diagnostic::Diagnostic::from) {
+    for warning in settings.warnings.iter().map(Diagnostic::from) {
         tracing::warn!(%warning, hint = warning.hint, "configuration warning");
     }
     if let Some(warning) = features::warning(&settings) {
@@ -114,18 +183,8 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
         crate::init::share_authority(node);
         let levels = log.level.serve(node);
         node.backend().set_commands("config", Arc::new(reload_router));
-        let bridges = Bridges::start(bridging, settings.bridges.clone()); // before the rules, which may fill outboxes
-        let registry =
-            settings.devices.as_ref().map(|devices| DeviceRegistry::start(bridging, &devices.options, authority));
-        parts = Some(Services {
-            bridges,
-            #[cfg(feature = "rules")]
-            mapping: Mapping::start(node, host_of_rules(settings.rule_limits), settings.rules.clone()),
-            registry,
-            _levels: levels,
-            #[cfg(feature = "http")]
-            admin: None,
-        });
+        parts = Some(Services::start(bridging, settings, authority, levels)?);
+        Ok(())
     };
     let options = process.options(settings)?;
     let broker =

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::bail;
-use primer::internal::frontend::{CommandError, Router};
+use primer::internal::frontend::{CommandError, DefinitionKind, Router};
 use primer_broker::{
     Broker,
     access::{AccessFiles, Guard},
@@ -20,7 +20,11 @@ use tokio::sync::{mpsc, oneshot};
 #[cfg(feature = "http")]
 use super::http;
 use super::{Services, access, log::Output, options::Process, startup_log};
-use crate::{config, report, systemd};
+use crate::{
+    config, report,
+    site::plan::{self, Plan},
+    systemd,
+};
 
 /// Way back to the caller of the command.
 pub(super) type Reply = oneshot::Sender<Result<Reloaded, CommandError>>;
@@ -45,7 +49,7 @@ enum Part {
     Admission,
     /// Limits and policies of the broker, its store and its registry.
     Limits,
-    /// Log, HTTP, and the definitions of queues, logs and bridges.
+    /// Log and HTTP.
     Rest,
 }
 
@@ -132,7 +136,16 @@ impl Running<'_> {
     /// Reloads, and tells the outcome to the log and to the caller of the command. A signal has no `reply`.
     pub(super) async fn reload(&self, in_effect: &mut InEffect, reply: Option<Reply>) {
         systemd::tell_reloading();
-        let mut outcome = tokio::task::block_in_place(|| self.apply(in_effect));
+        let guard = self.services.site.lock.lock().await;
+        let outcome = tokio::task::block_in_place(|| self.apply(in_effect));
+        drop(guard);
+        let mut outcome = match outcome {
+            Ok((mut reloaded, plan)) => {
+                reloaded.warnings.extend(plan.flush().await.err().map(|error| with_inline_hint(&error.into())));
+                Ok(reloaded)
+            }
+            Err(error) => Err(error),
+        };
         match &mut outcome {
             Ok(reloaded) => {
                 self.tell(reloaded, if reply.is_some() { "command" } else { "SIGHUP" });
@@ -156,12 +169,19 @@ impl Running<'_> {
     }
 
     /// Reads the configuration and the files that it names, and applies the changes. Blocks on the disk.
-    fn apply(&self, in_effect: &mut InEffect) -> anyhow::Result<Reloaded> {
+    fn apply(&self, in_effect: &mut InEffect) -> anyhow::Result<(Reloaded, Plan)> {
         let new = Arc::new(config::load(self.flags)?);
         check_opening(in_effect.of(Part::Admission), &new, self.guard)?;
         #[cfg(feature = "http")]
         let policy = self.services.admin.as_ref().map(|_| http::policy(&in_effect.started, &new)).transpose()?;
-        let mut reloaded = Reloaded::default();
+        let plan =
+            Plan::of_configuration(&self.broker.node(), &self.services.site.catalogs, &new.effective.definitions)?;
+        // Definitions come first, because a new listener may rely on new users.
+        plan.commit()?;
+        let applied =
+            plan.report.changes.iter().map(|it| KeyChange { key: it.key.to_string(), change: plan::summarize(it) });
+        let mut reloaded =
+            Reloaded { applied: applied.collect(), warnings: plan.report.warnings.clone(), ..Reloaded::default() };
         self.log.set(&new.log);
         // The limits come first, so that they hold for the first clients of a new listener.
         if !in_effect.changes(Part::Limits, &new).is_empty() {
@@ -176,7 +196,6 @@ impl Running<'_> {
             reloaded.applied.extend(in_effect.advance(Part::Admission, &new));
         }
         self.reload_certificates(&mut reloaded);
-        self.define(in_effect.of(Part::Rest), &new, &mut reloaded);
         reloaded.applied.extend(in_effect.advance(Part::Rest, &new));
         #[cfg(feature = "http")]
         if let Some((admin, mut policy)) = self.services.admin.as_ref().zip(policy) {
@@ -187,7 +206,7 @@ impl Running<'_> {
         reloaded.needs_restart = since_start.filter(|one| !one.is_live).map(key_change).collect();
         reloaded.warnings.extend(self.guard.unused_files());
         reloaded.warnings.extend(new.warnings.iter().map(|warning| with_inline_hint(&warning.into())));
-        Ok(reloaded)
+        Ok((reloaded, plan))
     }
 
     fn set_limits(&self, new: &Settings, reloaded: &mut Reloaded) -> anyhow::Result<()> {
@@ -260,22 +279,6 @@ impl Running<'_> {
         }
     }
 
-    /// Applies the definitions of queues, logs and bridges.
-    fn define(&self, old: &Settings, new: &Settings, reloaded: &mut Reloaded) {
-        let node = self.broker.node();
-        for (pattern, definition) in &new.broker.queues {
-            if let Err(error) = node.define(pattern, definition.clone()) {
-                reloaded.failed.push(failure(&format!("failed to update queues matching {pattern:?}"), error));
-            }
-        }
-        for (name, definition) in new.broker.logs.iter().filter(|log| !old.broker.logs.contains(log)) {
-            if let Err(error) = node.backend().define_log(name, definition.clone()) {
-                reloaded.failed.push(failure(&format!("failed to update log {name:?}"), error));
-            }
-        }
-        self.services.bridges.reconfigure(new.bridges.clone());
-    }
-
     /// Writes the outcome to the log, and the changed keys to the audit trail.
     fn tell(&self, reloaded: &Reloaded, cause: &str) {
         let mut what = format!("configuration reload ({cause})");
@@ -300,7 +303,8 @@ impl Running<'_> {
 /// Refuses new settings that admit all clients where the old ones have users or rules. A line that is missing by
 /// mistake must not open the broker.
 fn check_opening(old: &Settings, new: &Settings, guard: &Guard) -> anyhow::Result<()> {
-    let stays_closed = new.asks_for_passwords() || guard.requires_login();
+    let login = new.effective.definitions.get(&DefinitionKind::Requirement.key("login"));
+    let stays_closed = new.asks_for_passwords() || login.map_or(guard.requires_login(), |login| login.value == true);
     if old.asks_for_passwords() && !stays_closed && !new.says_allow_anonymous() {
         bail!(
             Diagnostic::new("new configuration has no users and would allow anonymous access")

@@ -128,6 +128,12 @@ pub fn matches(pattern: &str, name: &str) -> bool {
     levels.next().is_none()
 }
 
+/// Returns true if a name or pattern contains a wildcard.
+#[must_use]
+pub fn is_pattern(name: &str) -> bool {
+    name.contains(['+', '#'])
+}
+
 /// Returns the closest of the patterns that match a name.
 pub fn closest<'p>(patterns: impl Iterator<Item = &'p str>, name: &str) -> Option<&'p str> {
     let kind = |level: &str| match level {

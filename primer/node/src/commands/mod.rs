@@ -1,6 +1,7 @@
 //! Commands that a component of a node accepts through the node's frontends; over MQTT their topic is
 //! `$CONTROL/NAME/v1`.
 
+mod catalog;
 mod changes;
 mod command;
 mod error;
@@ -15,6 +16,10 @@ use serde_json::{Map, Value};
 
 pub(crate) use self::router::write_json;
 pub use self::{
+    catalog::{
+        Author, Catalog, CatalogChanges, DefinitionKey, DefinitionKind, Definitions, non_default_settings,
+        parse_definition,
+    },
     changes::DefinitionChanges,
     command::{Command, Effect, Empty},
     error::{CommandError, ErrorCode},

@@ -433,14 +433,19 @@ impl Definition {
 }
 
 /// Queue definitions by name pattern.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Patterns(Vec<(Box<str>, Definition)>);
 
 impl Patterns {
-    /// Adds a definition, or replaces the definition of the same pattern.
-    pub(crate) fn set(&mut self, pattern: &str, definition: Definition) {
+    /// Sets or removes the definition of a pattern.
+    pub(crate) fn set(&mut self, pattern: &str, definition: Option<Definition>) {
         self.0.retain(|(known, _)| **known != *pattern);
-        self.0.push((pattern.into(), definition));
+        self.0.extend(definition.map(|definition| (pattern.into(), definition)));
+    }
+
+    /// Returns the most specific pattern that matches a name.
+    pub(crate) fn closest(&self, name: &str) -> Option<&str> {
+        name::closest(self.0.iter().map(|(pattern, _)| &**pattern), name)
     }
 
     /// Returns the definition for a name, and true if a pattern matches the name.
@@ -458,8 +463,7 @@ impl Patterns {
                 false,
             );
         }
-        let closest = name::closest(self.0.iter().map(|(pattern, _)| &**pattern), name);
-        let known = closest.and_then(|closest| self.0.iter().find(|(pattern, _)| **pattern == *closest));
+        let known = self.closest(name).and_then(|closest| self.0.iter().find(|(pattern, _)| **pattern == *closest));
         match known {
             Some((_, definition)) => (definition.clone(), true),
             None if name.starts_with(name::DEAD) => (Definition::dead_letters(), false),
@@ -469,7 +473,7 @@ impl Patterns {
 
     /// Returns the patterns without wildcards, which name queues that always exist.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|(pattern, _)| &**pattern).filter(|pattern| !pattern.contains(['+', '#']))
+        self.0.iter().map(|(pattern, _)| &**pattern).filter(|pattern| !name::is_pattern(pattern))
     }
 }
 

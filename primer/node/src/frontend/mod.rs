@@ -22,8 +22,9 @@ pub use crate::{
     budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
     commands::{
-        Caller, Command, CommandContext, CommandError, CommandFuture, Commands, DefinitionChanges, Effect, Empty,
-        ErrorCode, Router, execute, read_request, refuse, within,
+        Author, Caller, Catalog, CatalogChanges, Command, CommandContext, CommandError, CommandFuture, Commands,
+        DefinitionChanges, DefinitionKey, DefinitionKind, Definitions, Effect, Empty, ErrorCode, Router, execute,
+        non_default_settings, parse_definition, read_request, refuse, within,
     },
     definition::setting::{Setting, Settings},
     drops::Drops,
@@ -39,6 +40,7 @@ pub use crate::{
     },
     queue::{Deferral, InTransit, OfferOptions, Offered, replication::replicator::QueueCopies},
     store::NodeStorage,
+    table::definition_files::{DefinitionFile, DefinitionFiles, FileSource},
     table::keyed::{
         KeyedTable, Saving,
         content::FoundRows,

@@ -469,9 +469,12 @@ impl Logs {
         let host = self.host()?;
         let wanted = self.defined.lock().get(name).cloned()?;
         let done = match host.create_log(name, LogDefinition::clone(&wanted)).await {
-            Err(LogError::Exists(_)) => host.log(name).ok()?.redefine(&wanted).await.inspect(
-                |()| tracing::warn!(log = ?name, "replaced log definition with the one from the configuration"),
-            ),
+            Err(LogError::Exists(_)) => host
+                .log(name)
+                .ok()?
+                .redefine(&wanted)
+                .await
+                .inspect(|()| tracing::info!(log = ?name, "updated log definition")),
             created => created.map(drop),
         };
         match done {

@@ -5,6 +5,7 @@ pub(crate) mod bookmark;
 pub(crate) mod commands;
 mod copies;
 mod definition;
+pub(crate) mod definitions;
 mod delivery;
 mod dispatcher;
 mod driver;

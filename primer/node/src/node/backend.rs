@@ -13,17 +13,17 @@ use super::{
     Node,
     cluster_host::ClusterHost,
     publish::Frontend,
-    queue::{Queue, commands, leader_queries},
+    queue::{Queue, catalog::QueueCatalog, commands, leader_queries},
     restore::FoundQueues,
 };
 use crate::{
     clock::Clock,
     cluster::{Call, Channels, Cluster, ClusterOptions, OWN_TABLE, Peer, Replies, Transport, saved_rows::SavedRows},
-    commands::{CommandError, Commands},
+    commands::{Catalog, CommandError, Commands},
     definition::Definition,
     drops::Reason,
     limits::CALL_TIMEOUT,
-    log::{self, Log, LogDefinition, LogError, ReplicaInfo, appender::Appender},
+    log::{self, Log, LogDefinition, LogError, ReplicaInfo, appender::Appender, definitions::LogCatalog},
     message::ingress::Ingress,
     queue::{
         self, QueueError, SharedQueue, definitions,
@@ -33,6 +33,7 @@ use crate::{
     store::{self, NodeStorage},
     table::{
         Table,
+        definition_files::DefinitionFiles,
         keyed::{self, KeyedTable},
     },
 };
@@ -91,6 +92,27 @@ impl<'n> Backend<'n> {
         if self.node.parts.queues.replicator.is_on() {
             handover::end_replication(&self.node.parts.queues);
         }
+    }
+}
+
+/// # Definitions
+impl<'n> Backend<'n> {
+    /// Returns the catalogs of the queues and of the logs.
+    #[must_use]
+    pub fn catalogs(self) -> [Arc<dyn Catalog>; 2] {
+        [Arc::new(QueueCatalog(self.node.clone())), Arc::new(LogCatalog(Arc::clone(&self.node.parts.log_host)))]
+    }
+
+    /// Returns the record of which definitions come from files.
+    #[must_use]
+    pub fn definition_files(self) -> DefinitionFiles<'n> {
+        DefinitionFiles(&self.node.parts.tables)
+    }
+
+    /// Returns the name of this node.
+    #[must_use]
+    pub fn name(self) -> String {
+        self.node.cluster().map_or_else(|| self.node.parts.name.lock().clone(), |cluster| cluster.name().to_owned())
     }
 }
 
@@ -266,6 +288,8 @@ impl<'n> Backend<'n> {
     /// Restores the queues of the store before anything is pushed. For frontends, which open the store themselves.
     pub fn restore(self, mut found: FoundQueues, state: &store::StoreState) {
         self.node.parts.tables.restore(state);
+        let patterns = definitions::stored_patterns(&self.node.parts.queues);
+        definitions::follow_patterns(&self.node.parts.queues, patterns.iter().map(|(pattern, _)| pattern.as_str()));
         *self.node.parts.services.saved_rows.lock() = SavedRows::find(state);
         if let Some(storage) = self.node.parts.services.storage() {
             log::restore(&self.node.parts.log_host, std::mem::take(&mut found.of_logs), state);
@@ -381,7 +405,7 @@ impl Backend<'_> {
         state: &Arc<C::State>,
         only: Option<&str>,
     ) -> Result<Replies<C::Reply>, CommandError> {
-        let name = self.node.cluster().map_or_else(|| self.node.parts.name.lock().clone(), |it| it.name().to_owned());
+        let name = self.name();
         let other = only.filter(|only| *only != name);
         let others = self.call_others(&call, |node| only.is_none() || other == Some(node));
         let replies = if other.is_some() {

@@ -38,6 +38,9 @@ fn take_table_row(node: &Node, cluster: &Cluster, name: &str, key: &str) {
     if name == QUEUE_DEFINITIONS {
         definitions::follow_definition(&node.parts.queues, cluster, key);
     }
+    if name == definitions::PATTERNS {
+        definitions::follow_patterns(&node.parts.queues, [key]);
+    }
     if name == replicator::DELETED && node.find_queue(key).is_some_and(|queue| !queue.definition().local) {
         definitions::follow_deletion(&node.parts.queues, key); // a queue without a definition of its own has no other row
     }

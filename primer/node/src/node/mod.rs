@@ -89,7 +89,7 @@ impl Node {
     }
 
     /// Sets the definition for queues that match a pattern, like [`Builder::queue`](crate::Builder::queue). Existing
-    /// queues are not affected.
+    /// queues are updated, unless they were created or redefined with a definition of their own.
     ///
     /// # Errors
     /// Returns an error if the pattern or the definition is invalid.
@@ -97,7 +97,7 @@ impl Node {
         let wrong = |why| QueueError::Name { name: pattern.to_owned(), why };
         name::check_pattern(pattern).map_err(wrong)?;
         check_definition(pattern, &definition)?;
-        self.parts.queues.registry.define(pattern, definition);
+        self.parts.queues.registry.define(&self.parts.queues, &[(pattern, Some(definition))]);
         Ok(())
     }
 

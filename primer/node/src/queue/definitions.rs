@@ -18,8 +18,38 @@ use crate::{
     cluster::Cluster,
     definition::Definition,
     queue::{QueueError, queues::Queues},
-    table::Table,
+    table::{Table, TableError},
 };
+
+/// Shared table with the definitions of name patterns, as JSON.
+pub(crate) const PATTERNS: &str = "$queue-patterns";
+
+/// Returns the stored patterns and their definitions. Patterns that the host program has set are not stored.
+pub(crate) fn stored_patterns(queues: &Queues) -> Vec<(String, Definition)> {
+    let entries = queues.tables.find_shared(PATTERNS).map(|table| table.entries("")).unwrap_or_default();
+    entries.into_iter().filter_map(|(pattern, json)| Some((pattern, serde_json::from_slice(&json).ok()?))).collect()
+}
+
+/// Sets or removes the definitions of patterns on all nodes.
+pub(crate) fn store_patterns(queues: &Arc<Queues>, changes: &[(&str, Option<Definition>)]) -> Result<(), TableError> {
+    for (pattern, definition) in changes {
+        let json = definition.as_ref().and_then(|definition| serde_json::to_vec(definition).ok());
+        queues.tables.open_shared(PATTERNS).set(pattern, json.as_deref())?;
+    }
+    follow_patterns(queues, changes.iter().map(|(pattern, _)| *pattern));
+    Ok(())
+}
+
+/// Applies the stored definitions of these patterns.
+pub(crate) fn follow_patterns<'p>(queues: &Arc<Queues>, patterns: impl IntoIterator<Item = &'p str>) {
+    // The rows are read under the lock, so the last call applies the latest values.
+    let _order_guard = queues.definition_order.lock();
+    let stored = |pattern| serde_json::from_slice(&queues.tables.value(PATTERNS, pattern)?).ok();
+    let changes = Vec::from_iter(patterns.into_iter().map(|pattern| (pattern, stored(pattern))));
+    if !changes.is_empty() {
+        queues.registry.define(queues, &changes);
+    }
+}
 
 /// Gives a queue this definition at all nodes.
 pub(crate) fn share(queues: &Arc<Queues>, name: &str, definition: &Definition) {
@@ -51,7 +81,7 @@ pub(crate) fn follow_definition(queues: &Arc<Queues>, cluster: &Cluster, name: &
     let Some(value) = value else { return follow_deletion(queues, name) };
     let Ok(definition) = serde_json::from_slice::<Definition>(&value) else { return };
     let applied = match queues.find(name) {
-        Some(queue) if *queue.definition() == definition => Ok(()),
+        Some(queue) if *queue.definition() == definition && queue.state.lock().is_own => Ok(()),
         Some(queue) => queues.registry.redefine(queues, &queue, definition),
         None => queues.registry.make(queues, name, definition).map(drop),
     };
@@ -151,7 +181,7 @@ fn definition_in_cluster(queues: &Arc<Queues>, name: &str) -> Option<Vec<u8>> {
 /// at other nodes as soon as they are needed.
 fn own_definitions(queues: &Arc<Queues>) -> BTreeMap<String, Vec<u8>> {
     let all = queues.registry.page(None, usize::MAX).into_iter();
-    let own = all.filter(|queue| *queue.definition() != queues.registry.defined_as(&queue.name));
+    let own = all.filter(|queue| queue.state.lock().is_own);
     own.filter_map(|queue| Some((queue.name.to_string(), serde_json::to_vec(&*queue.definition()).ok()?))).collect()
 }
 

@@ -119,8 +119,32 @@ const OVERHEAD_DIVISOR: usize = 8;
 const QUEUES_PER_CREATOR: usize = 256;
 
 impl Registry {
-    pub(crate) fn define(&self, pattern: &str, definition: Definition) {
-        self.patterns.write().set(pattern, definition);
+    /// Sets or removes the definitions of patterns, and updates all queues that have no definition of their own.
+    pub(crate) fn define(&self, queues: &Arc<Queues>, changes: &[(&str, Option<Definition>)]) {
+        let _guard = self.changes.lock();
+        {
+            let mut patterns = self.patterns.write();
+            changes.iter().for_each(|(pattern, definition)| patterns.set(pattern, definition.clone()));
+        }
+        for shared_queue in self.all() {
+            let definition = self.defined_as(&shared_queue.name);
+            let state = shared_queue.state.lock();
+            let is_outdated = !state.is_own && !state.is_ended && *state.definition != definition;
+            drop(state);
+            if is_outdated {
+                self.rebind(&shared_queue, &definition);
+                shared_queue.with(queues, |state, _| {
+                    state.set_definition(definition, shared_queue.is_dead());
+                    if shared_queue.is_known() {
+                        state.begin_keeping(&shared_queue.name, queues); // needed if it was in memory only
+                    }
+                });
+            }
+        }
+    }
+
+    pub(crate) fn patterns(&self) -> Patterns {
+        self.patterns.read().clone()
     }
 
     /// Returns the names of queues that exist by definition.
@@ -191,8 +215,13 @@ impl Registry {
         let _guard = self.changes.lock();
         let shared_queue = match self.get(name) {
             Some(known) if known.is_known() => {
-                let is_same = *known.state.lock().definition == definition;
-                return if is_same { Ok(known) } else { Err(QueueError::Exists(name.to_owned())) };
+                if *known.definition() != definition {
+                    return Err(QueueError::Exists(name.to_owned()));
+                }
+                if !known.state.lock().is_own {
+                    self.change(queues, &known, definition); // from now on, patterns no longer apply
+                }
+                return Ok(known);
             }
             Some(waited_for) => {
                 self.change(queues, &waited_for, definition);
@@ -228,11 +257,7 @@ impl Registry {
 
     /// Applies a valid definition. The caller holds `changes`.
     fn change(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>, definition: Definition) {
-        // Filters in both definitions stay bound throughout, so that no publish is missed.
-        let before = Arc::clone(&shared_queue.state.lock().definition);
-        self.bind_to(shared_queue, &definition.bind);
-        let gone: Vec<&String> = before.bind.iter().filter(|filter| !definition.bind.contains(filter)).collect();
-        self.unbind_from(shared_queue, &gone);
+        self.rebind(shared_queue, &definition);
         shared_queue.with(queues, |state, _| {
             state.set_definition(definition, shared_queue.is_dead());
             state.is_own = true;
@@ -240,6 +265,14 @@ impl Registry {
             state.begin_keeping(&shared_queue.name, queues); // needed if it was in memory only
             state.keep_definition();
         });
+    }
+
+    /// Replaces a queue's bindings. Filters in both definitions stay bound throughout, so that no publish is missed.
+    fn rebind(&self, shared_queue: &Arc<SharedQueue>, definition: &Definition) {
+        let before = Arc::clone(&shared_queue.state.lock().definition);
+        self.bind_to(shared_queue, &definition.bind);
+        let gone: Vec<&String> = before.bind.iter().filter(|filter| !definition.bind.contains(filter)).collect();
+        self.unbind_from(shared_queue, &gone);
     }
 
     /// Returns the dead-letter queue of a queue.

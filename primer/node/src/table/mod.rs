@@ -7,6 +7,7 @@
 
 pub(crate) mod broadcast;
 pub(crate) mod changes;
+pub(crate) mod definition_files;
 pub(crate) mod keyed;
 
 use std::{

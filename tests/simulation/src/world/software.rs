@@ -129,7 +129,10 @@ pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts),
     let max_messages = access.as_ref().and_then(|access| access.max_messages);
     options.queue.messages_max = max_messages.unwrap_or(options.queue.messages_max);
     let mut parts = Parts::default();
-    let prepare = |bridging: &Bridging| parts = Parts::start(bridging, workloads, dialer, max_messages);
+    let prepare = |bridging: &Bridging| {
+        parts = Parts::start(bridging, workloads, dialer, max_messages);
+        Ok(())
+    };
     let broker = match access {
         Some(Access { rights, memory_bytes_max, .. }) => {
             options.node.memory_bytes_max = memory_bytes_max;
@@ -154,8 +157,10 @@ impl Parts {
         let mut parts = Self::default();
         if workloads.contains(&Workload::Bridge) {
             let uplink = json!({"address": "mqtt://remote", "client_id": "site", "out": [{"topic": NUMBERED}], "max_messages": max_messages});
-            let configured = vec![("uplink".to_owned(), serde_json::from_value(uplink).unwrap())];
-            parts.bridges = Some(Bridges::start_with(bridging, configured, dialer, primer::internal::system::random()));
+            let bridges =
+                parts.bridges.insert(Bridges::with_dialer(bridging, dialer, primer::internal::system::random()));
+            bridges.define("uplink", Some(&serde_json::from_value(uplink).unwrap())).unwrap();
+            bridges.run();
         }
         if workloads.contains(&Workload::Devices) {
             parts.registry = Some(DeviceRegistry::start(bridging, &RegistryOptions::default(), None));

@@ -7,7 +7,7 @@
 mod ledger;
 mod link;
 mod publisher;
-mod random;
+pub(crate) mod random;
 mod subscriber;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

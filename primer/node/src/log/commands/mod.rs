@@ -24,13 +24,14 @@ use super::{
 };
 use crate::{
     commands::{
-        Caller, CommandContext, CommandError, Router,
+        Caller, CommandContext, CommandError, DefinitionKind, Router,
         page::{MESSAGES_DEFAULT, PAGE_MAX, PageBuilder, within},
     },
     definition::Definition,
     log::host::LogHost,
     message::Message,
     services::Handle,
+    table::definition_files::DefinitionFiles,
 };
 
 /// Largest first number of a producer, which leaves room for the numbers that follow.
@@ -89,17 +90,22 @@ async fn get(host: Handle<LogHost>, GetLog { name }: GetLog) -> Outcome<LogInfo>
 
 async fn create(host: Handle<LogHost>, CreateLog { name, definition }: CreateLog) -> Outcome<LogInfo> {
     let definition = definition.unwrap_or_default().apply(&LogDefinition::default())?;
-    host.create_log(&name, definition).await?;
+    if let Err(error) = host.create_log(&name, definition).await {
+        check_unmanaged(&host, &name)?;
+        return Err(error.into());
+    }
     info(&host, &name).await
 }
 
 async fn update(host: Handle<LogHost>, UpdateLog { name, definition }: UpdateLog) -> Outcome<LogInfo> {
+    check_unmanaged(&host, &name)?;
     let definition = definition.apply(&info(&host, &name).await?.definition)?;
     host.log(&name)?.redefine(&definition).await?;
     info(&host, &name).await
 }
 
 async fn delete(host: Handle<LogHost>, DeleteLog { name }: DeleteLog) -> Outcome<DeletedLog> {
+    check_unmanaged(&host, &name)?;
     let messages = info(&host, &name).await?.messages;
     host.delete_log(&name).await?;
     Ok(DeletedLog { name, messages })
@@ -133,6 +139,10 @@ async fn force_close(host: Handle<LogHost>, ForceClose { name, accept_loss }: Fo
     }
     host.log(&name)?.force_close().await?;
     info(&host, &name).await
+}
+
+fn check_unmanaged(host: &LogHost, name: &str) -> Outcome<()> {
+    DefinitionFiles(&host.tables).check_unmanaged(&DefinitionKind::Log.key(name))
 }
 
 async fn info(host: &Arc<LogHost>, name: &str) -> Outcome<LogInfo> {

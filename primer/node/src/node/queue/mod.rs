@@ -1,6 +1,7 @@
 //! The [`Queue`] that a program uses.
 
 pub(crate) mod backend;
+pub(crate) mod catalog;
 pub(crate) mod commands;
 pub(crate) mod leader_answer;
 pub(crate) mod leader_queries;
@@ -159,6 +160,14 @@ impl Queue {
     /// Returns an error if the definition is invalid, the queue was deleted or is a system queue such as `$delayed`, or
     /// the change would make a non-empty replicated queue local.
     pub fn redefine(&self, definition: Definition) -> Result<(), QueueError> {
+        self.check_change(&definition)?;
+        self.node.parts.queues.registry.redefine(&self.node.parts.queues, &self.shared_queue, definition)?;
+        definitions::share(&self.node.parts.queues, self.name(), &self.definition());
+        Ok(())
+    }
+
+    /// Checks that the queue can switch to a definition in its current state.
+    fn check_change(&self, definition: &Definition) -> Result<(), QueueError> {
         if name::is_internal(self.name()) {
             return Err(QueueError::Name { name: self.name().to_owned(), why: name::NameError::Reserved });
         }
@@ -172,8 +181,6 @@ impl Queue {
             };
             return Err(QueueError::Definition { name: self.name().to_owned(), why });
         }
-        self.node.parts.queues.registry.redefine(&self.node.parts.queues, &self.shared_queue, definition)?;
-        definitions::share(&self.node.parts.queues, self.name(), &self.definition());
         Ok(())
     }
 

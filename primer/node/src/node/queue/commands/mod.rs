@@ -12,7 +12,7 @@ use super::QueueInfo;
 use crate::{
     clock::time_of,
     commands::{
-        CommandContext, CommandError, Router,
+        CommandContext, CommandError, DefinitionKind, Router,
         page::{MESSAGES_DEFAULT, PAGE_MAX, PageBuilder, within},
     },
     node::{Node, queue::Queue},
@@ -84,6 +84,9 @@ async fn get(node: Node, GetQueue { name, node: only }: GetQueue) -> Outcome<Que
 
 async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> Outcome<QueueDetails> {
     let definition = definition.unwrap_or_default().apply(&node.backend().defined_as(&name))?;
+    if node.find_queue(&name).is_some_and(|queue| *queue.definition() != definition) {
+        check_unmanaged(&node, &name)?;
+    }
     let details = QueueDetails::of(&node.create_queue(&name, definition)?).await;
     settle(&node, &name).await?;
     Ok(details)
@@ -94,6 +97,8 @@ async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Ou
         return Err("`definition` must contain at least one setting".into());
     }
     let queue = existing(&node, &name)?;
+    check_unmanaged(&node, &name)?;
+    check_pattern_unmanaged(&node, &queue)?;
     queue.redefine(definition.apply(&*queue.definition())?)?;
     settle(&node, &name).await?;
     Ok(QueueDetails::of(&queue).await)
@@ -102,6 +107,7 @@ async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Ou
 async fn delete(node: Node, DeleteQueue { name }: DeleteQueue) -> Outcome<RemovedMessages> {
     catch_up(registered(&node, &name).as_slice()).await;
     existing(&node, &name)?;
+    check_unmanaged(&node, &name)?;
     let messages = node.delete_queue(&name)? as u64;
     settle(&node, &name).await?;
     Ok(RemovedMessages { name, messages })
@@ -202,6 +208,21 @@ async fn visit_all(node: &Node, mut visit: impl FnMut(&QueueInfo)) {
         tokio::task::yield_now().await;
         page = node.queues(Some(last.name()), PAGE_MAX);
     }
+}
+
+fn check_unmanaged(node: &Node, name: &str) -> Outcome<()> {
+    node.backend().definition_files().check_unmanaged(&DefinitionKind::Queue.key(name))
+}
+
+/// Rejects an update that would silently detach a queue from a pattern in a file.
+fn check_pattern_unmanaged(node: &Node, queue: &Queue) -> Outcome<()> {
+    let patterns = node.parts.queues.registry.patterns();
+    let pattern = patterns.closest(queue.name()).filter(|_| !queue.shared_queue.state.lock().is_own);
+    let Some(pattern) = pattern.map(|pattern| DefinitionKind::Queue.key(pattern)) else { return Ok(()) };
+    let Some(file) = node.backend().definition_files().containing(&pattern).into_iter().next() else { return Ok(()) };
+    let key = DefinitionKind::Queue.key(queue.name());
+    Err(CommandError::invalid(format!("cannot change {key} because it is defined by [{pattern}] in {file}"))
+        .with_hint(format!("edit that table or add [{key}] to the file, then run `primer reload`")))
 }
 
 fn existing(node: &Node, name: &str) -> Outcome<Queue> {

@@ -1,0 +1,94 @@
+//! Bridges as definitions that a file can contain.
+
+use std::sync::Arc;
+
+use primer::internal::frontend::{
+    Author, Catalog, CatalogChanges, DefinitionKey, DefinitionKind, Definitions, parse_definition,
+};
+use primer_diagnostic::Diagnostic;
+use serde_json::Value;
+
+use crate::{
+    definition::BridgeDefinition,
+    limits::BRIDGES_MAX,
+    registry::{self, Registry},
+};
+
+/// Extension that a password file needs in a command. A command could otherwise send any file to any address.
+const PASSWORD_EXTENSION: &str = "password";
+
+pub(crate) struct BridgeCatalog(pub(crate) Arc<Registry>);
+
+/// Validates a definition for this broker.
+pub(crate) fn check(
+    registry: &Registry,
+    name: &str,
+    definition: &BridgeDefinition,
+    author: Author,
+) -> Result<(), Diagnostic> {
+    definition.check(name)?;
+    if let Some(why) = definition.conflict_with_twins().filter(|_| registry.around.broker.has_twins()) {
+        return Err(why);
+    }
+    for (key, file) in definition.clone().files_mut() {
+        if file.is_relative() {
+            let path = file.display();
+            return Err(format!("{key}: must be an absolute path on the broker's machine, got {path}").into());
+        }
+        let has_extension = file.extension().is_some_and(|extension| extension == PASSWORD_EXTENSION);
+        if key == "password_file" && author == Author::Client && !has_extension {
+            return Err(format!("{key}: file name must end in .{PASSWORD_EXTENSION} when set by a command").into());
+        }
+    }
+    Ok(())
+}
+
+impl Catalog for BridgeCatalog {
+    fn kinds(&self) -> &'static [DefinitionKind] {
+        &[DefinitionKind::Bridge]
+    }
+
+    fn list(&self) -> Definitions {
+        let all = registry::stored_definitions(self.0.node()).into_iter();
+        all.map(|(name, definition)| (DefinitionKind::Bridge.key(&name), definition.to_keys().into())).collect()
+    }
+
+    fn resolve(
+        &self,
+        key: &DefinitionKey,
+        wanted: &Value,
+        stored: Option<&Value>,
+        author: Author,
+    ) -> Result<Value, Diagnostic> {
+        let definition: BridgeDefinition = parse_definition(wanted)?;
+        let value = Value::from(definition.to_keys());
+        if stored != Some(&value) {
+            if definition.lacks_secrets() {
+                return Err(Diagnostic::new("a secret is still masked as ***").with_hint("provide its real value"));
+            }
+            check(&self.0, &key.name, &definition, author)?;
+        }
+        Ok(value)
+    }
+
+    fn check(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
+        let unchanged = self.list().keys().filter(|key| !changes.contains_key(key)).count();
+        if unchanged + changes.values().flatten().count() > BRIDGES_MAX {
+            return Err(format!("bridge limit reached ({BRIDGES_MAX})").into());
+        }
+        Ok(())
+    }
+
+    fn store(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
+        let mut state = self.0.state.lock();
+        changes.iter().try_for_each(|(key, value)| {
+            let definition: Option<BridgeDefinition> = value.as_ref().map(parse_definition).transpose()?;
+            self.0.define(&mut state, &key.name, definition.as_ref())
+        })
+    }
+
+    fn redact(&self, value: &Value) -> Value {
+        let definition = parse_definition::<BridgeDefinition>(value);
+        definition.map_or(Value::Null, |definition| definition.without_secrets().to_keys().into())
+    }
+}

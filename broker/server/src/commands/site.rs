@@ -1,0 +1,124 @@
+//! The commands of `$CONTROL/site/v1`, which export, compare and apply a site's definitions.
+
+use std::collections::BTreeMap;
+
+use primer::internal::frontend::DefinitionKey;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Topic of the commands.
+pub(crate) const TOPIC: &str = "$CONTROL/site/v1";
+
+primer::internal::commands! {
+    handler "site";
+    Reads "getVariables": GetVariables => BTreeMap<String, String>;
+    // Audited, because the response contains password hashes.
+    Changes "export": Export => Exported;
+    Reads "diff": Diff => Changes;
+    Changes "apply": Apply => Changes;
+}
+
+primer::internal::requests! {
+    /// Returns the built-in variables that a site file can use, as this node defines them.
+    GetVariables {}
+    /// Returns all definitions. Plaintext secrets are masked, and returned separately if `secrets` is true.
+    Export { secrets: bool }
+}
+
+/// A definition in a site file. Has no `Debug`, because the value may contain secrets.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SiteDefinition {
+    /// Kind and name.
+    pub key: DefinitionKey,
+    /// Settings, with all variables expanded.
+    pub value: Value,
+    /// File and line, for error messages.
+    pub origin: String,
+}
+
+/// Makes the stored definitions match a file. If any definition is invalid, nothing changes.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Apply {
+    /// Name of the file, for the audit log.
+    pub file: String,
+    /// Definitions in the file.
+    pub definitions: Vec<SiteDefinition>,
+    /// Whether to delete definitions that are in neither this file nor a node's own files.
+    pub prune: bool,
+    /// Definitions that may be deleted even though this discards data. Any other such deletion fails the command.
+    pub discard: Vec<DefinitionKey>,
+}
+
+/// Returns the changes that [`Apply`] would make.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Diff(pub Apply);
+
+/// All definitions of a site.
+#[derive(Serialize, Deserialize)]
+pub struct Exported {
+    /// Definitions, sorted by kind and name.
+    pub definitions: Vec<ExportedDefinition>,
+}
+
+/// A stored definition.
+#[derive(Serialize, Deserialize)]
+pub struct ExportedDefinition {
+    /// Kind and name.
+    pub key: DefinitionKey,
+    /// Settings that differ from their defaults, with plaintext secrets masked.
+    pub value: Value,
+    /// The masked values, by JSON pointer (RFC 6901). They are null unless secrets were requested.
+    pub secrets: BTreeMap<String, Option<String>>,
+}
+
+/// Differences between a file and the stored definitions.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Changes {
+    /// Changes, sorted by kind and name.
+    pub changes: Vec<Change>,
+    /// Stored definitions that are not in the file, and that `prune` would delete.
+    pub unlisted: Vec<DefinitionKey>,
+    /// Problems that do not prevent the comparison.
+    pub warnings: Vec<String>,
+    /// Nodes that did not confirm the changes. They apply them when they reconnect.
+    pub missing: Vec<String>,
+}
+
+/// Change to one definition.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Change {
+    /// Kind and name.
+    pub key: DefinitionKey,
+    /// What happens to the definition.
+    pub action: Action,
+    /// Settings that change. Empty for a deletion.
+    pub fields: Vec<FieldChange>,
+    /// Data that a deletion discards, if any.
+    pub discards: Option<String>,
+}
+
+/// What happens to a definition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    /// The definition is new.
+    Create,
+    /// Some settings change.
+    Update,
+    /// The definition is deleted.
+    Delete,
+}
+
+/// Change to one setting. Secrets are masked.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FieldChange {
+    /// Name of the setting.
+    pub name: String,
+    /// Old value, or null for the default.
+    pub before: Value,
+    /// New value, or null for the default.
+    pub after: Value,
+}

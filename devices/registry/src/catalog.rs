@@ -1,0 +1,166 @@
+//! Registered devices as definitions that a file can contain.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write,
+    pin::Pin,
+    sync::Arc,
+};
+
+use primer::internal::frontend::{
+    Author, Catalog, CatalogChanges, CommandError, DefinitionKey, DefinitionKind, Definitions, parse_definition,
+};
+use primer_access::device_secret::looks_like_secret;
+use primer_devices::registration::{Registration, SecretHash, Stage};
+use primer_diagnostic::Diagnostic;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{
+    handler::{devices::check_id, saved},
+    registry::renew,
+    service::Service,
+};
+
+/// A registered device, as it is written in a site file.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct DeviceDefinition {
+    /// Secret that `primer device create` has printed. Only its hash is stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret: Option<String>,
+    /// SHA-256 of the secret, in hexadecimal. Without this or `secret`, an existing secret is kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret_hash: Option<String>,
+    /// Username that the device must connect with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
+    /// ACL groups.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<String>,
+    /// User-defined tags.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    tags: BTreeMap<String, String>,
+}
+
+impl DeviceDefinition {
+    /// Validates the definition and the device's ID.
+    ///
+    /// # Errors
+    /// Returns an error for the first invalid field.
+    pub fn check(&self, id: &str) -> Result<(), Diagnostic> {
+        check_id(id)?;
+        self.update(Registration::default())?.check()
+    }
+
+    fn of(registration: Registration) -> Self {
+        let hex = |SecretHash(bytes)| {
+            bytes.iter().fold(String::new(), |mut text, byte| {
+                let _ = write!(text, "{byte:02x}");
+                text
+            })
+        };
+        let Registration { secret, user, groups, tags, .. } = registration;
+        Self { secret: None, secret_hash: secret.map(hex), user, groups, tags }
+    }
+
+    /// Returns `before` with the fields of this definition.
+    fn update(&self, before: Registration) -> Result<Registration, Diagnostic> {
+        let secret = match (&self.secret, &self.secret_hash) {
+            (None, None) => before.secret,
+            (Some(secret), None) if looks_like_secret(secret) => Some(SecretHash::of(secret.as_bytes())),
+            (Some(_), None) => {
+                return Err(Diagnostic::new("`secret` must be `pd_` followed by 43 letters, digits, `-` or `_`")
+                    .with_hint("generate one with `echo pd_$(openssl rand -base64 32 | tr '+/' '-_' | tr -d =)`"));
+            }
+            (None, Some(hex)) => Some(parse_hash(hex).ok_or("`secret_hash` must be 64 hexadecimal digits")?),
+            (Some(_), Some(_)) => return Err("specify either `secret` or `secret_hash`, not both".into()),
+        };
+        let Self { user, groups, tags, .. } = self.clone();
+        Ok(Registration { secret, user, groups, tags, ..before })
+    }
+}
+
+impl std::fmt::Debug for DeviceDefinition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DeviceDefinition").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+fn parse_hash(hex: &str) -> Option<SecretHash> {
+    let digits: Vec<u8> = hex.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
+    let (pairs, []) = digits.as_chunks() else { return None };
+    Vec::from_iter(pairs.iter().map(|[high, low]| high << 4 | low)).try_into().ok().map(SecretHash)
+}
+
+pub(crate) struct DeviceCatalog(pub(crate) Arc<Service>);
+
+impl Catalog for DeviceCatalog {
+    fn kinds(&self) -> &'static [DefinitionKind] {
+        &[DefinitionKind::Device]
+    }
+
+    /// Omits devices that await approval, because applying an export must not approve them.
+    fn list(&self) -> Definitions {
+        let mut all = Definitions::new();
+        self.0.registry.table.for_each(|id, row| {
+            let registration = Registration::decode(row);
+            if registration.stage != Stage::Pending {
+                all.insert(DefinitionKind::Device.key(id), json!(DeviceDefinition::of(registration)));
+            }
+        });
+        all
+    }
+
+    fn resolve(&self, key: &DefinitionKey, wanted: &Value, _: Option<&Value>, _: Author) -> Result<Value, Diagnostic> {
+        let definition: DeviceDefinition = parse_definition(wanted)?;
+        definition.check(&key.name)?;
+        // Whoever has asked for a pending ID must not inherit the definition.
+        let before = self.0.registry.get(&key.name).filter(|known| known.stage != Stage::Pending);
+        Ok(json!(DeviceDefinition::of(definition.update(before.unwrap_or_default())?)))
+    }
+
+    fn check(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
+        let stored = self.list();
+        if changes.iter().any(|(key, value)| value.is_some() && !stored.contains_key(key)) {
+            self.0.registry.check_room()?;
+        }
+        let unchanged = stored.iter().filter(|(key, _)| !changes.contains_key(key));
+        let changed = changes.iter().filter_map(|(key, value)| Some((key, value.as_ref()?)));
+        let mut hashes = BTreeSet::new();
+        for (key, value) in unchanged.chain(changed) {
+            if value["secret_hash"].as_str().is_some_and(|hash| !hashes.insert(hash)) {
+                return Err(Diagnostic::new(format!("{key} has the same secret as another device"))
+                    .with_hint("each device needs its own secret; to share a login, define a user instead"));
+            }
+        }
+        Ok(())
+    }
+
+    fn store(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
+        let now_s = self.0.host.node().backend().clock().unix_ms() / 1_000;
+        // Removals come first, because a renamed device keeps its secret, which is the key of an index.
+        let (removed, defined): (Vec<_>, Vec<_>) = changes.iter().partition(|(_, value)| value.is_none());
+        for (key, value) in removed.into_iter().chain(defined) {
+            self.0.registry.update(&key.name, |known| {
+                let Some(value) = value else { return Ok::<_, Diagnostic>(None) };
+                let before = known.filter(|known| known.stage != Stage::Pending);
+                let base =
+                    before.clone().unwrap_or_else(|| Registration { created_s: now_s, ..Registration::default() });
+                let mut after = parse_definition::<DeviceDefinition>(value)?.update(base)?;
+                // Changing only the tags does not disconnect the device.
+                if before.is_none_or(|before| after != Registration { tags: after.tags.clone(), ..before }) {
+                    after.stage = Stage::Active;
+                    renew(&mut after, false)?;
+                }
+                Ok(Some(after))
+            })?;
+        }
+        self.0.saver.hurry();
+        Ok(())
+    }
+
+    fn flush(&self) -> Pin<Box<dyn Future<Output = Result<(), CommandError>> + Send + '_>> {
+        Box::pin(saved(&self.0))
+    }
+}

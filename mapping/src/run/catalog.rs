@@ -1,0 +1,61 @@
+//! Scripts as definitions that a file can contain.
+
+use std::sync::Arc;
+
+use primer::internal::frontend::{Author, Catalog, CatalogChanges, DefinitionKey, DefinitionKind, Definitions};
+use primer_diagnostic::Diagnostic;
+use serde_json::{Value, json};
+
+use super::{
+    Shared,
+    active::{Candidate, ScriptRequest, UNKEPT},
+    directory::{self, EXTENSION},
+    library::From,
+};
+
+pub(crate) struct ScriptCatalog(pub(crate) Arc<Shared>);
+
+/// Returns the key of a script's definition, whose name has no extension.
+pub(super) fn key_of(script: &str) -> DefinitionKey {
+    DefinitionKind::Rule.key(script.strip_suffix(&format!(".{EXTENSION}")).unwrap_or(script))
+}
+
+fn candidates(changes: &CatalogChanges) -> Vec<Candidate> {
+    let candidate = |(key, value): (&DefinitionKey, &Option<Value>)| {
+        let text = value.as_ref().and_then(|value| value["script"].as_str());
+        let request = text.map_or(ScriptRequest::Gone, |text| ScriptRequest::Text(text.to_owned(), From::Applied));
+        Candidate { name: format!("{}.{EXTENSION}", key.name), request }
+    };
+    changes.iter().map(candidate).collect()
+}
+
+impl Catalog for ScriptCatalog {
+    fn kinds(&self) -> &'static [DefinitionKind] {
+        &[DefinitionKind::Rule]
+    }
+
+    fn list(&self) -> Definitions {
+        let scripts = self.0.active.lock().library.active();
+        scripts.into_iter().map(|(name, text)| (key_of(&name), json!({ "script": text }))).collect()
+    }
+
+    fn resolve(&self, key: &DefinitionKey, wanted: &Value, _: Option<&Value>, _: Author) -> Result<Value, Diagnostic> {
+        directory::name(&format!("{}.{EXTENSION}", key.name))?;
+        let text = wanted["script"].as_str().filter(|text| !text.is_empty());
+        Ok(json!({ "script": text.ok_or("`script` must be a non-empty string")? }))
+    }
+
+    fn check(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
+        let checked = self.0.active.lock().check(&self.0, &candidates(changes));
+        checked.map(drop).map_err(|errors| errors.to_string().into())
+    }
+
+    fn store(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
+        let switched = self.0.active.lock().switch(&self.0, candidates(changes));
+        match (switched.failed.into_iter().next(), switched.unkept) {
+            (Some((_, why)), _) => Err(why.into()),
+            (None, Some(error)) => Err(format!("{UNKEPT}: {error}").into()),
+            (None, None) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Compares definitions from a file with the stored ones, and stores the differences. Startup, reload and
+//! `primer apply` all use this module (docs/design/operation.md#definitions).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use primer::{
+    Node,
+    internal::frontend::{
+        Author, Catalog, CatalogChanges, CommandError, DefinitionFile, DefinitionKey, DefinitionKind, Definitions,
+        FileSource, name,
+    },
+};
+use primer_broker::commands::site::{Action, Change, Changes, FieldChange, SiteDefinition};
+use primer_config::{Origin, site::SiteDefinitions};
+use primer_diagnostic::{Diagnostic, with_inline_hint};
+use serde_json::{Map, Value};
+
+/// Maximum number of errors in one message.
+const ERRORS_SHOWN_MAX: usize = 20;
+
+/// Validated changes that have not been stored yet.
+pub(crate) struct Plan {
+    node: Node,
+    batches: Vec<Batch>,
+    /// For a configuration, the file of each definition.
+    files: Option<BTreeMap<DefinitionKey, DefinitionFile>>,
+    /// Changes that the files of some node forbid.
+    pub(super) conflicts: Vec<Diagnostic>,
+    pub(crate) report: Changes,
+}
+
+/// The part of a plan that concerns one catalog.
+struct Batch {
+    catalog: Arc<dyn Catalog>,
+    stored: Definitions,
+    changes: CatalogChanges,
+}
+
+/// Returns true if deleting this definition can discard data, which [`Catalog::store`] never does.
+pub(super) fn holds_data(key: &DefinitionKey) -> bool {
+    use DefinitionKind::{Device, Log, Queue, User};
+    matches!(key.kind, User | Device | Log) || key.kind == Queue && !name::is_pattern(&key.name)
+}
+
+/// Converts the definitions of a file to the form in which commands carry them.
+pub(super) fn inputs(definitions: &SiteDefinitions) -> Vec<SiteDefinition> {
+    let all = definitions.iter();
+    all.map(|(key, it)| SiteDefinition { key: key.clone(), value: it.value.clone(), origin: it.origin.to_string() })
+        .collect()
+}
+
+impl Plan {
+    /// Plans to apply this node's configuration. Definitions that it no longer contains are removed.
+    pub(crate) fn of_configuration(
+        node: &Node,
+        catalogs: &[Arc<dyn Catalog>],
+        definitions: &SiteDefinitions,
+    ) -> Result<Self, Diagnostic> {
+        const SOURCE: FileSource = FileSource::Configuration;
+        let mut plan = Self::resolve(node, catalogs, &inputs(definitions), Author::Configuration)?;
+        let files = node.backend().definition_files();
+        let mut own_files = BTreeMap::new();
+        for (key, defined) in definitions {
+            let is_changed = plan.batches.iter().any(|batch| batch.changes.contains_key(key));
+            for file in files.containing(key) {
+                if file.node.is_none() && file.source != SOURCE {
+                    return Err(format!("{}: {key} is already defined in {file}", defined.origin).into());
+                } else if file.node.is_some() && is_changed {
+                    let warning =
+                        format!("{key} is also defined in {file}; update that file, or its next reload reverts this");
+                    plan.report.warnings.push(warning);
+                }
+            }
+            let Origin::File { file, .. } = &defined.origin else { continue };
+            let path = std::path::absolute(file).unwrap_or_else(|_| file.clone()).display().to_string();
+            own_files.insert(
+                key.clone(),
+                DefinitionFile { path, source: SOURCE, has_secret: defined.has_secret(), node: None },
+            );
+        }
+        for key in files.recorded(SOURCE).into_iter().filter(|key| !definitions.contains_key(key)) {
+            let is_defined_elsewhere = files.containing(&key).iter().any(|file| file.node.is_some());
+            let batch = plan.batches.iter_mut().find(|batch| batch.stored.contains_key(&key));
+            let Some(batch) = batch.filter(|_| !is_defined_elsewhere) else { continue };
+            if key.kind != DefinitionKind::Requirement {
+                batch.changes.insert(key, None);
+            } else if batch.stored[&key] == true {
+                // A line that is missing by mistake must not open the broker.
+                plan.report.warnings.push(format!("{key} is still enabled; to disable it, set it to false"));
+            }
+        }
+        plan.files = Some(own_files);
+        plan.finish()
+    }
+
+    /// Plans a client's `apply` command.
+    pub(super) fn of_command(
+        node: &Node,
+        catalogs: &[Arc<dyn Catalog>],
+        definitions: &[SiteDefinition],
+        prune: bool,
+    ) -> Result<Self, Diagnostic> {
+        let mut plan = Self::resolve(node, catalogs, definitions, Author::Client)?;
+        let files = node.backend().definition_files();
+        let listed: BTreeSet<_> = definitions.iter().map(|definition| &definition.key).collect();
+        for Batch { stored, changes, .. } in &mut plan.batches {
+            for (key, value) in &*changes {
+                let fields = changed_fields(stored.get(key), value.as_ref());
+                let checked = match fields.iter().all(|field| is_hash(field)) && !fields.is_empty() {
+                    true => files.check_secret_unmanaged(key),
+                    false => files.check_unmanaged(key),
+                };
+                plan.conflicts.extend(checked.err().map(Diagnostic::from));
+            }
+            let unlisted = stored.keys().filter(|key| !listed.contains(key) && key.kind != DefinitionKind::Requirement);
+            for key in unlisted.filter(|key| files.containing(key).is_empty()).cloned() {
+                if prune {
+                    changes.insert(key, None);
+                } else {
+                    plan.report.unlisted.push(key);
+                }
+            }
+        }
+        plan.finish()
+    }
+
+    /// Validates each definition, and notes those that differ from the stored ones.
+    fn resolve(
+        node: &Node,
+        catalogs: &[Arc<dyn Catalog>],
+        definitions: &[SiteDefinition],
+        author: Author,
+    ) -> Result<Self, Diagnostic> {
+        let batch = |catalog: &Arc<dyn Catalog>| Batch {
+            catalog: Arc::clone(catalog),
+            stored: catalog.list(),
+            changes: CatalogChanges::new(),
+        };
+        let mut batches: Vec<Batch> = catalogs.iter().map(batch).collect();
+        let mut errors = Vec::new();
+        for SiteDefinition { key, value, origin } in definitions {
+            let batch = batches.iter_mut().find(|batch| batch.catalog.kinds().contains(&key.kind));
+            let resolved = batch.ok_or_else(|| unsupported(key.kind)).and_then(|batch| {
+                let stored = batch.stored.get(key);
+                let value = batch.catalog.resolve(key, value, stored, author)?;
+                if stored != Some(&value) {
+                    batch.changes.insert(key.clone(), Some(value));
+                }
+                Ok(())
+            });
+            errors.extend(resolved.err().map(|error| error.context(key).context(origin)));
+        }
+        combine(errors)?;
+        Ok(Self { node: node.clone(), batches, files: None, conflicts: Vec::new(), report: Changes::default() })
+    }
+
+    /// Validates the changes as a whole, and describes them.
+    fn finish(mut self) -> Result<Self, Diagnostic> {
+        let changed = self.batches.iter().filter(|batch| !batch.changes.is_empty());
+        combine(changed.filter_map(|batch| batch.catalog.check(&batch.changes).err()).collect())?;
+        self.report.changes = self.batches.iter().flat_map(Batch::describe).collect();
+        self.report.changes.sort_by(|a, b| a.key.cmp(&b.key));
+        self.report.unlisted.sort();
+        Ok(self)
+    }
+
+    /// Returns the stored value of a definition, as it was when the plan was made.
+    pub(super) fn stored(&self, key: &DefinitionKey) -> Option<&Value> {
+        self.batches.iter().find_map(|batch| batch.stored.get(key))
+    }
+
+    /// Stores the changes for which `is_wanted` returns true.
+    pub(super) fn store(&self, is_wanted: impl Fn(&DefinitionKey, Option<&Value>) -> bool) -> Result<(), Diagnostic> {
+        for Batch { catalog, changes, .. } in &self.batches {
+            let mut changes = changes.clone();
+            changes.retain(|key, value| is_wanted(key, value.as_ref()));
+            if !changes.is_empty() {
+                catalog.store(&changes).map_err(|error| error.context("definitions were only partly applied"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores all changes of a configuration, and records which files its definitions come from.
+    pub(crate) fn commit(&self) -> Result<(), Diagnostic> {
+        self.store(|_, _| true)?;
+        let kinds = Vec::from_iter(self.batches.iter().flat_map(|batch| batch.catalog.kinds()).copied());
+        let backend = self.node.backend();
+        let record =
+            |files| backend.definition_files().record(&backend.name(), FileSource::Configuration, &kinds, files);
+        self.files.as_ref().map_or(Ok(()), record)
+    }
+
+    /// Waits until the stored changes are durable.
+    pub(crate) async fn flush(&self) -> Result<(), CommandError> {
+        let mut result = Ok(());
+        for batch in self.batches.iter().filter(|batch| !batch.changes.is_empty()) {
+            result = result.and(batch.catalog.flush().await);
+        }
+        if !self.report.changes.is_empty() {
+            primer::internal::frontend::stored(&self.node).await?;
+        }
+        result
+    }
+}
+
+impl Batch {
+    fn describe(&self) -> impl Iterator<Item = Change> {
+        self.changes.iter().map(|(key, after)| {
+            let before = self.stored.get(key);
+            let action = match (before, after) {
+                (None, _) => Action::Create,
+                (_, None) => Action::Delete,
+                _ => Action::Update,
+            };
+            let [old, new] = [before, after.as_ref()].map(|value| fields(value.map(|it| self.catalog.redact(it))));
+            let field = |name: String| {
+                let shown = |fields: &Map<String, Value>| match fields.get(&name) {
+                    Some(_) if is_hash(&name) => "***".into(),
+                    value => value.cloned().unwrap_or_default(),
+                };
+                FieldChange { before: shown(&old), after: shown(&new), name }
+            };
+            let names = if action == Action::Delete { Vec::new() } else { changed_fields(before, after.as_ref()) };
+            Change { key: key.clone(), action, fields: names.into_iter().map(field).collect(), discards: None }
+        })
+    }
+}
+
+/// Returns the settings of a definition. A requirement is a single Boolean.
+fn fields(value: Option<Value>) -> Map<String, Value> {
+    match value {
+        Some(Value::Object(fields)) => fields,
+        value => value.into_iter().map(|value| ("enabled".to_owned(), value)).collect(),
+    }
+}
+
+fn changed_fields(before: Option<&Value>, after: Option<&Value>) -> Vec<String> {
+    let [before, after] = [before, after].map(|value| fields(value.cloned()));
+    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+    names.into_iter().filter(|name| before.get(*name) != after.get(*name)).cloned().collect()
+}
+
+fn is_hash(field: &str) -> bool {
+    field.ends_with("_hash")
+}
+
+fn unsupported(kind: DefinitionKind) -> Diagnostic {
+    match kind {
+        DefinitionKind::Device => {
+            Diagnostic::new("the device registry is disabled").with_hint("set `devices.registry = true` and restart")
+        }
+        _ => format!("this build of the broker does not support {}", kind.table()).into(),
+    }
+}
+
+/// Joins errors into one, with a line for each.
+pub(super) fn combine(mut errors: Vec<Diagnostic>) -> Result<(), Diagnostic> {
+    if errors.len() <= 1 {
+        return errors.pop().map_or(Ok(()), Err);
+    }
+    let mut lines: Vec<String> = errors.iter().take(ERRORS_SHOWN_MAX).map(with_inline_hint).collect();
+    lines.extend((errors.len() > ERRORS_SHOWN_MAX).then(|| format!("and {} more", errors.len() - ERRORS_SHOWN_MAX)));
+    Err(lines.join("\n").into())
+}
+
+/// Describes a change made by a reload, in a few words.
+pub(crate) fn summarize(Change { key, action, fields, .. }: &Change) -> String {
+    let name = primer_diagnostic::escape::shell_word(&key.name);
+    match (action, key.kind) {
+        (Action::Create, _) => "added".to_owned(),
+        (Action::Update, DefinitionKind::Requirement) => {
+            if fields.iter().any(|field| field.after == true) { "enabled" } else { "disabled" }.to_owned()
+        }
+        (Action::Update, _) => format!("changed {}", Vec::from_iter(fields.iter().map(|it| &*it.name)).join(", ")),
+        (Action::Delete, DefinitionKind::Queue) if holds_data(key) => {
+            format!("removed its bindings; the queue is kept until you run `primer queue rm {name}`")
+        }
+        (Action::Delete, DefinitionKind::Log) => {
+            format!("removed its bindings; the log is kept until you run `primer log rm {name}`")
+        }
+        (Action::Delete, DefinitionKind::Bridge) => "removed; unsent messages remain in its queues".to_owned(),
+        (Action::Delete, _) => "removed".to_owned(),
+    }
+}

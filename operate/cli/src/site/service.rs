@@ -1,0 +1,217 @@
+//! The broker's side of `primer export`, `diff` and `apply`.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use primer::{
+    Node,
+    internal::{
+        cluster::Call,
+        frontend::{Catalog, CommandContext, CommandError, DefinitionKey, DefinitionKind, Router, call},
+        log::commands::{DeleteLog, GetLog},
+        queue_commands::{DeleteQueue, GetQueue},
+        system::spawn_blocking,
+    },
+};
+use primer_broker::commands::{
+    access::DeleteUser,
+    site::{Action, Apply, Changes, Diff, Export, Exported, ExportedDefinition, GetVariables},
+};
+use primer_diagnostic::{Diagnostic, with_inline_hint};
+use primer_registry::commands::RemoveDevice;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::sync::Mutex;
+
+use super::plan::{self, Plan, holds_data};
+use crate::units::count_of;
+
+/// Maximum size of a request. The packet size limit applies too.
+const REQUEST_BYTES_MAX: usize = 16 << 20;
+
+/// The definitions of a running broker.
+pub(crate) struct Site {
+    node: Node,
+    pub(crate) catalogs: Vec<Arc<dyn Catalog>>,
+    variables: BTreeMap<String, String>,
+    /// Held from planning until storing, so that two files are never interleaved.
+    pub(crate) lock: Mutex<()>,
+}
+
+/// Asks a node to confirm that the definitions it has received are on disk.
+#[derive(Clone, Serialize, Deserialize)]
+struct Confirm;
+
+impl Call for Confirm {
+    const CHANNEL: &'static str = "$cluster/site/confirm";
+    type State = Site;
+    type Reply = ();
+
+    async fn answer(self, site: &Arc<Site>) -> Option<()> {
+        site.node.sync().await.ok()
+    }
+}
+
+impl Site {
+    /// Serves the commands until the returned value is dropped.
+    pub(crate) fn serve(
+        node: &Node,
+        catalogs: Vec<Arc<dyn Catalog>>,
+        variables: BTreeMap<String, String>,
+    ) -> Arc<Self> {
+        let site = Arc::new(Self { node: node.clone(), catalogs, variables, lock: Mutex::new(()) });
+        let weak = Arc::downgrade(&site);
+        let router = Router::new(move || weak.upgrade())
+            .with_request_bytes_max(REQUEST_BYTES_MAX)
+            .on(get_variables)
+            .on(export)
+            .on_with_context(diff)
+            .on_with_context(apply);
+        node.backend().set_commands("site", Arc::new(router));
+        node.backend().channels().serve_call::<Confirm>(&site);
+        site
+    }
+
+    async fn plan(self: &Arc<Self>, request: Apply, context: &CommandContext) -> Result<Plan, CommandError> {
+        let site = Arc::clone(self);
+        let mut plan =
+            blocking(move || Plan::of_command(&site.node, &site.catalogs, &request.definitions, request.prune))
+                .await??;
+        let caller = context.caller.as_ref().and_then(|caller| caller.user()).map(|it| DefinitionKind::User.key(it));
+        let mut changes = std::mem::take(&mut plan.report.changes);
+        for change in changes.iter_mut().filter(|change| change.action == Action::Delete && holds_data(&change.key)) {
+            if caller.as_ref() == Some(&change.key) {
+                let error = Diagnostic::new(format!("cannot delete {} because it is running this command", change.key));
+                plan.conflicts
+                    .push(error.with_hint("add the user to the file, or run the command on the broker's machine"));
+            }
+            change.discards = self.discards(&plan, &change.key).await?;
+        }
+        plan.report.changes = changes;
+        Ok(plan)
+    }
+
+    /// Describes the data that deleting a definition would discard.
+    async fn discards(&self, plan: &Plan, key: &DefinitionKey) -> Result<Option<String>, CommandError> {
+        let name = key.name.clone();
+        Ok(match key.kind {
+            DefinitionKind::Queue => {
+                let queue = call(&self.node, GetQueue { name, node: None }, usize::MAX).await?;
+                match (queue.summary.messages, &queue.missing[..]) {
+                    (0, []) => None,
+                    (messages, []) => Some(count_of(messages, "message")),
+                    (messages, _) => Some(format!("at least {}", count_of(messages, "message"))),
+                }
+            }
+            DefinitionKind::Log => {
+                let records = call(&self.node, GetLog { name }, usize::MAX).await?.messages;
+                (records > 0).then(|| count_of(records, "record"))
+            }
+            DefinitionKind::Device => Some("its session, queued messages and twins".to_owned()),
+            _ => has_password(plan, key).then(|| "its sessions and queued messages".to_owned()),
+        })
+    }
+
+    /// Deletes a definition together with its data, as its `rm` command does.
+    async fn delete(&self, plan: &Plan, key: &DefinitionKey) -> Result<(), CommandError> {
+        let name = key.name.clone();
+        match key.kind {
+            DefinitionKind::Queue => call(&self.node, DeleteQueue { name }, usize::MAX).await.map(drop),
+            DefinitionKind::Log => call(&self.node, DeleteLog { name }, usize::MAX).await.map(drop),
+            DefinitionKind::Device => call(&self.node, RemoveDevice { id: name }, usize::MAX).await.map(drop),
+            _ if has_password(plan, key) => call(&self.node, DeleteUser { name }, usize::MAX).await.map(drop),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn has_password(plan: &Plan, user: &DefinitionKey) -> bool {
+    plan.stored(user).is_some_and(|user| user["password_hash"].is_string())
+}
+
+/// Runs work that may hash passwords or compile scripts.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, CommandError> {
+    spawn_blocking(work).await.map_err(|_| CommandError::stopping())
+}
+
+async fn get_variables(site: Arc<Site>, _: GetVariables) -> Result<BTreeMap<String, String>, CommandError> {
+    Ok(site.variables.clone())
+}
+
+async fn export(site: Arc<Site>, request: Export) -> Result<Exported, CommandError> {
+    let _guard = site.lock.lock().await;
+    let catalogs = site.catalogs.clone();
+    blocking(move || {
+        let mut definitions = Vec::new();
+        for catalog in &catalogs {
+            for (key, full) in catalog.list() {
+                let value = catalog.redact(&full);
+                let secrets = masked("", &full, &value).into_iter();
+                let secrets = secrets.map(|(pointer, secret)| (pointer, request.secrets.then_some(secret))).collect();
+                definitions.push(ExportedDefinition { key, value, secrets });
+            }
+        }
+        definitions.sort_by(|a, b| a.key.cmp(&b.key));
+        Exported { definitions }
+    })
+    .await
+}
+
+/// Returns the strings in `full` that differ in `redacted`, each with its JSON pointer.
+fn masked(pointer: &str, full: &Value, redacted: &Value) -> Vec<(String, String)> {
+    match full {
+        Value::String(secret) if full != redacted => vec![(pointer.to_owned(), secret.clone())],
+        Value::Array(items) => {
+            let items = items.iter().enumerate();
+            items.flat_map(|(index, item)| masked(&format!("{pointer}/{index}"), item, &redacted[index])).collect()
+        }
+        Value::Object(fields) => {
+            let child = |name: &str| format!("{pointer}/{}", name.replace('~', "~0").replace('/', "~1"));
+            fields.iter().flat_map(|(name, value)| masked(&child(name), value, &redacted[name])).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+async fn diff(site: Arc<Site>, Diff(request): Diff, context: CommandContext) -> Result<Changes, CommandError> {
+    let _guard = site.lock.lock().await;
+    let mut plan = site.plan(request, &context).await?;
+    plan.report.warnings.extend(plan.conflicts.iter().map(with_inline_hint));
+    Ok(plan.report)
+}
+
+async fn apply(site: Arc<Site>, mut request: Apply, context: CommandContext) -> Result<Changes, CommandError> {
+    let _guard = site.lock.lock().await;
+    let confirmed = std::mem::take(&mut request.discard);
+    let mut plan = site.plan(request, &context).await?;
+    let unconfirmed = plan.report.changes.iter().filter(|change| !confirmed.contains(&change.key)).filter_map(|it| {
+        let error = Diagnostic::new(format!("deleting {} would discard {}", it.key, it.discards.as_ref()?));
+        Some(error.with_hint("pass `--yes` to confirm"))
+    });
+    plan::combine(std::mem::take(&mut plan.conflicts).into_iter().chain(unconfirmed).collect())?;
+    if plan.report.changes.is_empty() {
+        return Ok(plan.report);
+    }
+
+    // Deletions with data come last, so that a renamed queue gets its topics before the old one loses them.
+    let stored = blocking(move || plan.store(|key, value| value.is_some() || !holds_data(key)).map(|()| plan));
+    let mut plan = stored.await??;
+    for change in plan.report.changes.iter().filter(|it| it.action == Action::Delete && holds_data(&it.key)) {
+        site.delete(&plan, &change.key).await.map_err(|error| CommandError {
+            message: format!("definitions were only partly applied: failed to delete {}: {error}", change.key),
+            ..error
+        })?;
+    }
+    // `user rm` keeps deny rules, but a pruned user must not show up in the next diff.
+    plan.store(|key, value| value.is_none() && key.kind == DefinitionKind::User)?;
+    for change in &plan.report.changes {
+        tracing::info!(definition = %change.key, action = ?change.action, "applied definition");
+    }
+    plan.flush().await?;
+    plan.report.missing = site.node.backend().call_after_changes(&Confirm).await.missing;
+    if site.node.backend().storage().is_none() {
+        plan.report
+            .warnings
+            .push("the broker has no data directory, so these changes are lost when it stops".to_owned());
+    }
+    Ok(plan.report)
+}

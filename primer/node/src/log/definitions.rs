@@ -1,0 +1,74 @@
+//! The stored definitions of logs.
+
+use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
+
+use primer_diagnostic::Diagnostic;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    definition::LogDefinition,
+    error::LogError,
+    host::LogHost,
+    limits::{DECISION_S, RETRY},
+};
+use crate::commands::{
+    Author, Catalog, CatalogChanges, CommandError, DefinitionKey, DefinitionKind, Definitions, non_default_settings,
+    parse_definition,
+};
+
+pub(crate) struct LogCatalog(pub(crate) Arc<LogHost>);
+
+impl LogCatalog {
+    /// Returns all definitions, including those that still wait for the voters.
+    fn definitions(&self) -> BTreeMap<String, Arc<LogDefinition>> {
+        let logs = self.0.logs();
+        let pending = logs.defined.lock().clone();
+        logs.all().iter().map(|log| (log.name(), log.definition())).chain(pending).collect()
+    }
+}
+
+impl Catalog for LogCatalog {
+    fn kinds(&self) -> &'static [DefinitionKind] {
+        &[DefinitionKind::Log]
+    }
+
+    fn list(&self) -> Definitions {
+        let all = self.definitions().into_iter();
+        all.map(|(name, definition)| (DefinitionKind::Log.key(&name), non_default_settings(&*definition))).collect()
+    }
+
+    fn resolve(&self, key: &DefinitionKey, wanted: &Value, _: Option<&Value>, _: Author) -> Result<Value, Diagnostic> {
+        let definition: LogDefinition = parse_definition(wanted)?;
+        definition.check(&key.name).map_err(LogError::from)?;
+        Ok(non_default_settings(&definition))
+    }
+
+    fn store(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
+        let stored = self.definitions();
+        for (DefinitionKey { name, .. }, value) in changes {
+            let definition = match (value, stored.get(name)) {
+                (Some(value), _) => parse_definition(value)?,
+                (None, Some(stored)) => LogDefinition { bind: Vec::new(), ..LogDefinition::clone(stored) },
+                (None, None) => continue,
+            };
+            self.0.define_log(name, definition)?;
+        }
+        Ok(())
+    }
+
+    fn flush(&self) -> Pin<Box<dyn Future<Output = Result<(), CommandError>> + Send + '_>> {
+        Box::pin(async {
+            let deadline = Instant::now() + Duration::from_secs(DECISION_S.into());
+            loop {
+                let Some(name) = self.0.logs().defined.lock().keys().next().cloned() else { return Ok(()) };
+                if Instant::now() >= deadline {
+                    let key = DefinitionKind::Log.key(&name);
+                    return Err(CommandError::unavailable(format!("{key} is still waiting for a quorum of nodes"))
+                        .with_hint("check `primer cluster status`; this node keeps trying until it is restarted"));
+                }
+                sleep(RETRY).await;
+            }
+        })
+    }
+}

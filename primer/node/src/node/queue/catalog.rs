@@ -1,0 +1,89 @@
+//! The stored definitions of queues and of queue name patterns.
+
+use primer_core::queue::name;
+use primer_diagnostic::Diagnostic;
+use serde_json::Value;
+
+use crate::{
+    commands::{
+        Author, Catalog, CatalogChanges, DefinitionKey, DefinitionKind, Definitions, non_default_settings,
+        parse_definition,
+    },
+    definition::Definition,
+    node::Node,
+    queue::{QueueError, definitions, registry::check_definition},
+};
+
+pub(crate) struct QueueCatalog(pub(crate) Node);
+
+impl Catalog for QueueCatalog {
+    fn kinds(&self) -> &'static [DefinitionKind] {
+        &[DefinitionKind::Queue]
+    }
+
+    fn list(&self) -> Definitions {
+        let queues = &self.0.parts.queues;
+        let explicit = queues.registry.page(None, usize::MAX).into_iter().filter(|queue| queue.state.lock().is_own);
+        let explicit = explicit.filter(|queue| !is_generated(&queue.name));
+        let all = explicit.map(|queue| (queue.name.to_string(), Definition::clone(&queue.definition())));
+        let all = all.chain(definitions::stored_patterns(queues));
+        all.map(|(name, definition)| (DefinitionKind::Queue.key(&name), non_default_settings(&definition))).collect()
+    }
+
+    fn resolve(&self, key: &DefinitionKey, wanted: &Value, _: Option<&Value>, _: Author) -> Result<Value, Diagnostic> {
+        let name = &key.name;
+        name::check_pattern(name).map_err(|why| QueueError::Name { name: name.clone(), why })?;
+        if is_generated(name) && !name::is_pattern(name) {
+            return Err(Diagnostic::new("this name is reserved for the queue of a bridge or a rule")
+                .with_hint("set the limits in the bridge or the rule instead"));
+        }
+        let definition: Definition = parse_definition(wanted)?;
+        check_definition(name, &definition)?;
+        Ok(non_default_settings(&definition))
+    }
+
+    fn check(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
+        let mut patterns = self.0.parts.queues.registry.patterns();
+        for (DefinitionKey { name, .. }, value) in changes {
+            let definition: Option<Definition> = value.as_ref().map(parse_definition).transpose()?;
+            if name::is_pattern(name) {
+                patterns.set(name, definition);
+            } else if let Some((queue, definition)) = self.0.find_queue(name).zip(definition) {
+                queue.check_change(&definition)?;
+            }
+        }
+        for queue in self.0.queues(None, usize::MAX).iter().filter(|queue| !queue.shared_queue.state.lock().is_own) {
+            let (definition, _) = patterns.of(queue.name());
+            let gets_own = matches!(changes.get(&DefinitionKind::Queue.key(queue.name())), Some(Some(_)));
+            if definition != *queue.definition() && !gets_own {
+                queue.check_change(&definition)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn store(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
+        // Single queues come first, so that one that leaves a changed pattern never gets that pattern's new limits.
+        let (patterns, queues): (Vec<_>, Vec<_>) = changes.iter().partition(|(key, _)| name::is_pattern(&key.name));
+        for (DefinitionKey { name, .. }, value) in queues {
+            match (self.0.find_queue(name), value.as_ref().map(parse_definition).transpose()?) {
+                (Some(queue), Some(definition)) => queue.redefine(definition)?,
+                (None, Some(definition)) => drop(self.0.create_queue(name, definition)?),
+                (Some(queue), None) => {
+                    queue.redefine(Definition { bind: Vec::new(), ..Definition::clone(&queue.definition()) })?;
+                }
+                (None, None) => {}
+            }
+        }
+        let parsed = patterns.into_iter().map(|(key, value)| {
+            Ok::<_, Diagnostic>((key.name.as_str(), value.as_ref().map(parse_definition).transpose()?))
+        });
+        let patterns: Vec<_> = parsed.collect::<Result<_, _>>()?;
+        definitions::store_patterns(&self.0.parts.queues, &patterns).map_err(|error| error.to_string().into())
+    }
+}
+
+/// Returns true if the queue's definition is derived from a bridge, a rule or a log.
+fn is_generated(name: &str) -> bool {
+    name::is_internal(name) || name.starts_with(name::OF_BRIDGES) || name.starts_with(name::OF_RULES)
+}

@@ -1,0 +1,328 @@
+//! Definitions in files: the configuration, `primer export`, `primer diff` and `primer apply`.
+
+use primer_harness::{
+    Broker, Client, Launch,
+    ran::{Ran, against},
+    wire::Connect,
+};
+use serde_json::{Value, json};
+
+use super::{
+    init::{add_user, site_with},
+    login::{WRONG, code, login, may_write, stop, write},
+    place::Place,
+};
+use crate::cluster::fixture::{DATA, eventually, pair};
+
+const SENSOR: &str = "[users.sensor]\npassword = 'secret'\npermissions = 'device'\n";
+const SCRIPT: &str = r#"rule("copy", "raw/#", |msg| { publish(`copied/${msg.level(1)}`, msg.text); ok });"#;
+
+/// A site made by `primer init`, with more tables in its configuration.
+pub(super) struct Site {
+    pub(super) broker: Broker,
+    pub(super) place: Place,
+    /// The configuration without the added tables.
+    base: String,
+}
+
+impl Site {
+    pub(super) fn start(tables: &str) -> Self {
+        let place = Place::new();
+        let broker = site_with(&place, tables);
+        let base = place.read("primer.toml").strip_suffix(tables).expect("added tables").to_owned();
+        Self { broker, place, base }
+    }
+
+    #[track_caller]
+    pub(super) fn run(&self, words: &str) -> Ran {
+        against(&self.broker, words)
+    }
+
+    /// Runs `diff` or `apply`, with options, on a file with this content.
+    #[track_caller]
+    pub(super) fn with_file(&self, command: &str, text: &str) -> Ran {
+        write(&self.place, "site.toml", text);
+        self.run(&format!("{command} {}", self.place.path("site.toml")))
+    }
+
+    fn configure(&self, tables: &str) {
+        write(&self.place, "primer.toml", &format!("{}{tables}", self.base));
+    }
+
+    #[track_caller]
+    fn reload(&self, tables: &str) -> Ran {
+        self.configure(tables);
+        self.run("reload")
+    }
+
+    fn restart(&mut self) {
+        self.broker.kill9();
+        self.broker.start_again();
+    }
+
+    #[track_caller]
+    fn publish(&self, topic: &str, count: usize) {
+        let mut client = Client::open(self.broker.addr(), &sensor());
+        (0..count).for_each(|number| assert!(client.publish(topic, number.to_string(), 1) < 0x80));
+        client.disconnect();
+    }
+
+    #[track_caller]
+    fn queue(&self, name: &str) -> Value {
+        self.run(&format!("queue show {name} --json")).json()
+    }
+}
+
+fn sensor() -> Connect {
+    login("sensor", "sensor", "secret")
+}
+
+/// Regression: the reload reported the new binding as applied, but the queue received nothing.
+#[test]
+fn reload_updates_existing_queues() {
+    let tables = |topics: &str, limit: u32| {
+        format!("{SENSOR}[queues.jobs]\nbind = [{topics}]\n[queues.'work/+']\nmax_messages = {limit}\n")
+    };
+    let mut site = Site::start(&tables("'a'", 5));
+    site.publish("a", 1);
+    site.run("queue put work/1 -m x").text();
+    site.reload(&tables("'a', 'b'", 7)).printed(0, &["queues.jobs: changed bind", "\"work/+\": changed max_messages"]);
+    site.publish("b", 10);
+    for _ in 0..2 {
+        assert_eq!(site.queue("jobs")["messages"], 11);
+        assert_eq!(site.queue("work/1")["definition"]["max_messages"], 7);
+        site.restart();
+    }
+    site.run("reload").printed(0, &["no settings changed"]);
+}
+
+/// Regression: queues, logs, bridges and scripts each had their own rule, and most silently overrode the file.
+#[test]
+fn commands_that_conflict_with_configuration_are_rejected() {
+    let tables = format!(
+        "{SENSOR}[groups.g]\nread = ['a']\n[devices.d]\ngroups = ['g']\n[queues.q]\nttl = '1h'\n[queues.'w/#']\n\
+         [logs.l]\nmax_age = '1d'\n[bridges.b]\naddress = 'mqtt://127.0.0.1:1'\n[rules.r]\nscript = '''{SCRIPT}'''\n"
+    );
+    let site = Site::start(&tables);
+    site.run("queue put w/1 -m x").text();
+    write(&site.place, "r.rhai", "rule(\"other\", \"x\", |msg| ok);");
+    let before = site.run("export").text().to_owned();
+    let file = site.place.path("primer.toml");
+    for command in [
+        "user rm sensor",
+        "user update sensor --permissions admin",
+        "user require off",
+        "acl require off",
+        "acl create --user sensor deny x",
+        "acl rm --group g read a",
+        "device update d --group h",
+        "device rm d",
+        "queue create q --ttl 2h",
+        "queue update q --ttl 2h",
+        "queue update w/1 --ttl 2h",
+        "queue rm q",
+        "log update l --max-age 2d",
+        "log rm l",
+        "bridge update b --keep-alive 5s",
+        "bridge rm b",
+        "rule rm r",
+        &format!("rule apply {}", site.place.path("r.rhai")),
+    ] {
+        site.run(command).failed(1, &["cannot change", &file]);
+    }
+    site.with_file("apply", "[queues.q]\nttl = '2h'").failed(1, &["cannot change queues.q", &file]);
+    site.with_file("diff", "[queues.q]\nttl = '2h'").printed(3, &[r#"ttl: "1h" -> "2h""#]);
+    assert_eq!(site.run("export").text(), before);
+    // The file sets no secret for the device, so a command may.
+    site.run("device update d --new-secret").printed(0, &["pd_"]);
+    site.run("reload").printed(0, &["no settings changed"]);
+}
+
+#[test]
+fn script_in_rules_directory_cannot_be_changed_by_command() {
+    let place = Place::new();
+    write(&place, "copy.rhai", SCRIPT);
+    let broker = Launch::new().args(&["--rules", &place.path("")]).start();
+    against(&broker, "rule rm copy").failed(1, &["cannot change rules.copy", "copy.rhai"]);
+    std::fs::remove_file(place.path("copy.rhai")).expect("the script");
+    against(&broker, "reload").text();
+    assert!(!against(&broker, "export").text().contains("[rules.copy]"));
+}
+
+#[test]
+fn configuration_overrides_earlier_commands() {
+    let mut site = Site::start("");
+    site.run("queue create jobs --ttl 1h --priority 2").text();
+    stop(&mut site.broker);
+    site.configure("[queues.jobs]\nttl = '2h'");
+    site.broker.start_again();
+    site.run("export").printed(0, &["[queues.jobs]\nttl = \"2h\"\n"]);
+    assert_eq!(site.queue("jobs")["definition"]["priority"], 4);
+}
+
+/// Regression: after `primer init`, users and permissions could not come from a file.
+#[test]
+fn users_follow_the_configuration() {
+    let user = |password: &str, topic: &str| format!("[users.u]\npassword = '{password}'\nwrite = ['{topic}']\n");
+    let mut site = Site::start(&user("one", "a"));
+    let mut client = Client::open(site.broker.addr(), &login("c", "u", "one"));
+    assert_eq!(may_write(&mut client, ["a", "b"]), [true, false]);
+    site.reload(&user("one", "b")).printed(0, &["users.u: changed write"]);
+    assert_eq!(may_write(&mut client, ["a", "b"]), [false, true], "an unchanged password keeps the connection");
+    site.reload(&user("two", "b")).text();
+    assert!(client.expect_closed().is_some());
+    assert_eq!([code(&site.broker, &login("c", "u", "one")), code(&site.broker, &login("c", "u", "two"))], [WRONG, 0]);
+    site.configure("");
+    site.restart();
+    assert_eq!(code(&site.broker, &login("c", "u", "two")), WRONG);
+    site.run("export").printed(0, &["acl = true\nlogin = true", "[users.admin]"]);
+}
+
+#[test]
+fn removal_from_configuration_keeps_messages() {
+    let site = Site::start(&format!("{SENSOR}[queues.q]\nbind = ['t']\n[logs.l]\nbind = ['t']\n"));
+    site.publish("t", 3);
+    site.reload(SENSOR).printed(0, &["`primer queue rm q`", "`primer log rm l`"]);
+    site.publish("t", 1);
+    assert_eq!(site.queue("q")["messages"], 3);
+    assert_eq!(site.run("log show l --json").json()["messages"], 3);
+    site.run("queue rm q").text();
+}
+
+#[test]
+fn invalid_file_changes_nothing() {
+    let mut site = Site::start("");
+    let before = site.run("export").text().to_owned();
+    let valid = format!("{SENSOR}[queues.new]\n[logs.new]\n[devices.new]\n");
+    let broken_script = "[rules.r]\nscript = 'rule('";
+    let hash = "ab".repeat(32);
+    for (invalid, expected) in [
+        (broken_script, "r.rhai"),
+        ("[queues.'rules/x']", "reserved"),
+        ("[queues.x]\nbind = ['${NO_SUCH_VARIABLE}']", "NO_SUCH_VARIABLE"),
+        ("[users.'a:b']\npassword = 'x'", "invalid username"),
+        (&format!("[devices.a]\nsecret_hash = '{hash}'\n[devices.b]\nsecret_hash = '{hash}'"), "same secret"),
+    ] {
+        site.with_file("apply", &format!("{valid}{invalid}")).failed(1, &[expected]);
+        site.reload(&format!("{valid}{invalid}")).failed(1, &["configuration not reloaded", expected]);
+    }
+    site.with_file("apply", &format!("{valid}[mqtt]\nmax_qos = 1")).failed(1, &["mqtt.max_qos", "node setting"]);
+    let steals_file = "[bridges.b]\naddress = 'mqtt://127.0.0.1:1'\nusername = 'u'\npassword_file = '/etc/shadow'";
+    site.with_file("apply", steals_file).failed(1, &[".password"]);
+    assert_eq!(site.run("export").text(), before);
+    stop(&mut site.broker);
+    site.configure(broken_script);
+    let refusal = Launch::new().args(&["--config", &site.place.path("primer.toml")]).refusal();
+    assert!(refusal.contains("r.rhai"), "{refusal}");
+}
+
+#[test]
+fn prune_requires_confirmation_to_discard_messages() {
+    let site = Site::start("[queues.configured]\n");
+    let file = site.run("export").text().to_owned();
+    site.with_file("apply", &format!("{SENSOR}[queues.full]\nbind = ['t']\n[queues.empty]\n")).text();
+    site.publish("t", 2);
+    site.with_file("apply", &file).printed(0, &["No changes.", "3 other definitions"]);
+    site.with_file("diff --prune", &file).printed(3, &["- queues.empty\n", "- queues.full (discards 2 messages)"]);
+    site.with_file("apply --prune", &file).failed(1, &["would discard 2 messages", "--yes"]);
+    assert_eq!(site.queue("empty")["messages"], 0);
+    site.with_file("apply --prune --yes", &file.replace("[queues.configured]\n", "")).printed(0, &["3 deleted"]);
+    assert_eq!(site.run("export").text(), file);
+    assert_eq!(code(&site.broker, &sensor()), WRONG);
+}
+
+#[test]
+fn export_rebuilds_busy_site_on_empty_machine() {
+    let old = Site::start("");
+    add_user(&old.broker, &["sensor", "--permissions", "device"]).text();
+    write(&old.place, "copy.rhai", SCRIPT);
+    let secret = old.run("device create pump --group pumps --json").json()["devices"][0]["secret"].clone();
+    for command in [
+        "acl create --group pumps write raw/%c",
+        "queue create jobs --bind copied/# --max-bytes 1M",
+        "queue create volatile --sync memory",
+        "log create history --bind raw/#",
+        "bridge create cloud mqtt://127.0.0.1:1 --out raw/# --remote-username u --remote-password hunter2",
+        &format!("rule apply {}", old.place.path("copy.rhai")),
+    ] {
+        old.run(command).text();
+    }
+    old.publish("raw/1", 20);
+    let masked = old.run("export");
+    masked.said(0, &["BRIDGES_CLOUD_PASSWORD"]);
+    let file = old.run(&format!("export --secrets {}", old.place.path("secrets"))).text().to_owned();
+    assert!(!format!("{file}{masked:?}").contains("hunter2"));
+
+    let place = Place::new();
+    let mut new = Site { broker: super::login::start(&place, ""), place, base: String::new() };
+    let applied = new.with_file("apply", &file);
+    applied.printed(0, &["+ users.sensor", "+ rules.copy"]);
+    assert!(!format!("{applied:?}{:?}{}", new.run("audit"), new.broker.stderr()).contains("hunter2"));
+    new.restart();
+    new.with_file("diff --prune", &file).printed(0, &["No changes."]);
+    new.with_file("apply --prune", &file).printed(0, &["No changes."]);
+    let mut pump = Client::open(new.broker.addr(), &login("pump", "pump", secret.as_str().expect("a secret")));
+    assert_eq!(may_write(&mut pump, ["raw/pump", "raw/other"]), [true, false]);
+    eventually("the rule fills the queue", || new.queue("jobs")["messages"] == 1);
+}
+
+/// Regression: `${HOSTNAME}` passed the check and was never expanded, and all sites with one hostname shared a
+/// client ID.
+#[test]
+fn sites_with_one_file_get_their_own_topics_and_client_ids() {
+    let cloud = Broker::start();
+    let mut reader = Client::v5(cloud.addr(), "reader");
+    reader.subscribe("#", 1);
+    let bridge = format!(
+        "{SENSOR}[bridges.up]\naddress = 'mqtt://{}'\nnotify = 'state/%c'\n\
+         [[bridges.up.out]]\ntopic = 't'\nto = '${{node.name}}/${{HOSTNAME}}'\n",
+        cloud.addr()
+    );
+    let mut sites = [Site::start(""), Site::start("")];
+    let mut online = |site: &Site| {
+        site.publish("t", 1);
+        let mut topics = [String::new(), String::new()];
+        while topics.iter().any(String::is_empty) {
+            let message = reader.recv();
+            match message.topic.starts_with("state/") {
+                true if *message.payload == *b"1" => topics[0] = message.topic.to_string(),
+                true => {}
+                false => topics[1] = message.topic.to_string(),
+            }
+        }
+        topics
+    };
+    let [first, second] = sites.each_ref().map(|site| {
+        site.with_file("apply", &bridge).text();
+        online(site)
+    });
+    let host = primer::internal::system::host_name();
+    assert_eq!(first[1], format!("{host}/{host}"));
+    assert_ne!(first[0], second[0]);
+    sites[0].restart();
+    assert_eq!(online(&sites[0]), first);
+}
+
+#[test]
+fn one_nodes_file_defines_the_whole_cluster() {
+    let place = Place::new();
+    let file = place.path("primer.toml");
+    write(&place, "primer.toml", "");
+    let mut pair = pair(DATA);
+    let tables = |limit: u32| format!("[queues.jobs]\nbind = ['t']\n[queues.'w/#']\nmax_messages = {limit}\n");
+    write(&place, "primer.toml", &tables(5));
+    pair.nodes[0].add_args(&["--config", &file]);
+    pair.nodes[0].restart();
+    let [first, second] = &pair.nodes;
+    eventually("the definitions arrive", || against(second, "export").text().contains("max_messages = 5"));
+    eventually("the file is known", || against(second, "queue create jobs").stderr.contains("on node \"node0\""));
+    against(second, "queue rm jobs").failed(1, &[&file]);
+    against(second, "queue put w/1 -m x").text();
+    write(&place, "primer.toml", &tables(7));
+    against(first, "reload").text();
+    let limit = || against(second, "queue show w/1 --json").json()["definition"]["max_messages"].clone();
+    eventually("the pattern applies to the existing queue", || limit() == json!(7));
+    write(&place, "site.toml", "[logs.history]\nbind = ['t']\n[devices.pump]\n");
+    against(second, &format!("apply {}", place.path("site.toml"))).printed(0, &["2 created"]);
+    eventually("both nodes export the same", || against(first, "export").text() == against(second, "export").text());
+}
