@@ -24,7 +24,8 @@ pub(crate) fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     rename(&write_beside(path, bytes, 0o600, None)?, path)
 }
 
-fn write_beside(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<PathBuf> {
+/// Writes and syncs a temporary file next to `path`, and returns its name.
+pub(crate) fn write_beside(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io::Result<PathBuf> {
     let new = with_ending(path, ".new");
     // An interrupted attempt may have left this file.
     let _ = fs::remove_file(&new);
@@ -39,12 +40,13 @@ fn write_beside(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> io:
     Ok(new)
 }
 
-fn rename(new: &Path, path: &Path) -> io::Result<()> {
+/// Renames a file, and syncs its directory.
+pub(crate) fn rename(new: &Path, path: &Path) -> io::Result<()> {
     fs::rename(new, path)?;
     path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
 
-fn with_ending(path: &Path, ending: &str) -> PathBuf {
+pub(crate) fn with_ending(path: &Path, ending: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(ending);
     name.into()

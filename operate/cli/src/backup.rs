@@ -10,24 +10,32 @@ use std::{
 use anyhow::{Context, ensure};
 use clap::Args;
 use flate2::write::MultiGzDecoder;
+use primer_config::Flags;
 use primer_diagnostic::Diagnostic;
-use primer_dump::backup::{EndBackup, ReadBackup, StartBackup, Started};
+use primer_dump::{
+    Configuration, Dumped, Packed, Secrets,
+    backup::{EndBackup, ReadBackup, StartBackup, Started},
+};
 use serde::Serialize;
 
 use crate::{
+    config, config_files,
     control::{self, Control, Target},
-    dump::{self, INCOMPLETE, to_file},
-    report, units,
+    dump::{ProgressLine, to_file},
+    report, system_service, units,
 };
+
+/// Exit code of a backup that is missing nodes, corrupt records or the configuration.
+const INCOMPLETE: u8 = 2;
 
 /// Options of `primer backup`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Backup {
-    /// Include the node identity, cluster secret and bridge passwords. Anyone with such a backup can impersonate the
-    /// node.
+    /// Omit the site's CA, the configuration files and bridge passwords. Devices will need a new ca.crt if you restore
+    /// such a backup.
     #[arg(long)]
-    with_secrets: bool,
+    without_secrets: bool,
     /// Back up the data directory of a stopped broker instead of connecting to a running one.
     #[arg(long = "data", value_name = "DIR")]
     directory: Option<PathBuf>,
@@ -42,15 +50,34 @@ pub(crate) struct Backup {
 }
 
 /// Result of a backup.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct Outcome {
     bytes: u64,
+    /// Empty for a stopped broker.
     nodes: Vec<String>,
     missing: Vec<String>,
     left_out: u64,
+    has_secrets: bool,
+    /// Main configuration file, if the backup includes it.
+    configuration: Option<PathBuf>,
+    #[serde(skip)]
+    warnings: Vec<Diagnostic>,
 }
 
-pub(crate) fn run(Backup { with_secrets, directory, compress, file, target }: &Backup) -> anyhow::Result<ExitCode> {
+impl Outcome {
+    /// Says which kind of backup was written.
+    fn kind(&self) -> String {
+        match (self.has_secrets, &self.configuration) {
+            (true, Some(file)) => {
+                format!("the backup includes secrets and the configuration in {}, so keep it private", file.display())
+            }
+            (true, None) => "the backup includes secrets, so keep it private; it has no configuration file".to_owned(),
+            (false, _) => "the backup has no secrets, so devices will need a new ca.crt if you restore it".to_owned(),
+        }
+    }
+}
+
+pub(crate) fn run(Backup { without_secrets, directory, compress, file, target }: &Backup) -> anyhow::Result<ExitCode> {
     let gzip = *compress || file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
     let is_verb = ["ls", "list", "show", "create", "rm", "restore"].iter().any(|verb| file.as_os_str() == *verb);
     ensure!(
@@ -64,54 +91,110 @@ pub(crate) fn run(Backup { with_secrets, directory, compress, file, target }: &B
         Diagnostic::new("refusing to write a backup to the terminal")
             .with_hint("specify an output file, for example `primer backup primer.jsonl.gz`")
     );
-    if let Some(directory) = directory {
-        return dump::dump(directory, *with_secrets, gzip, file);
-    }
-    let mut control = Control::open(target)?;
-    let mut write = |out: &mut dyn Write| {
-        if gzip {
-            return download(&mut control, *with_secrets, out);
-        }
-        // The broker always compresses.
-        let mut plain = MultiGzDecoder::new(out);
-        let outcome = download(&mut control, *with_secrets, &mut plain)?;
-        plain.finish()?.flush()?;
-        Ok(outcome)
+    let write = |out: &mut dyn Write| match directory {
+        Some(directory) => back_up_stopped(directory, *without_secrets, gzip, out),
+        None => back_up_running(target, *without_secrets, gzip, out),
     };
     let outcome = if is_to_stdout { write(&mut io::stdout().lock()) } else { to_file(file, write) };
-    let mut outcome = outcome.context("backup failed")?;
-    outcome.bytes = file.metadata().map_or(outcome.bytes, |written| written.len());
-    // The file is complete, whatever becomes of the connection.
-    let _ = control.end();
-    if !is_to_stdout {
-        control::print(target, &outcome, |Outcome { bytes, nodes, .. }| {
-            format!("wrote {} ({}) with data from {}\n", file.display(), units::bytes(*bytes), nodes.join(", "))
+    let mut outcome = Outcome { has_secrets: !without_secrets, ..outcome.context("backup failed")? };
+    if is_to_stdout {
+        report::note(outcome.kind());
+    } else {
+        outcome.bytes = file.metadata().map_or(outcome.bytes, |written| written.len());
+        control::print(target, &outcome, |outcome| {
+            let source = directory.as_ref().map_or_else(|| outcome.nodes.join(", "), |data| data.display().to_string());
+            let size = units::bytes(outcome.bytes);
+            format!("wrote {} ({size}) with data from {source}\n{}\n", file.display(), outcome.kind())
         })?;
     }
+    let code = if outcome.warnings.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(INCOMPLETE) };
+    outcome.warnings.into_iter().for_each(report::warning);
+    Ok(code)
+}
+
+fn back_up_stopped(
+    directory: &Path,
+    without_secrets: bool,
+    gzip: bool,
+    out: &mut dyn Write,
+) -> anyhow::Result<Outcome> {
+    let secrets =
+        if without_secrets { Secrets::LeftOut(primer_bridge::entry_without_secrets) } else { Secrets::Included };
+    let mut reading = primer_dump::open(directory)?;
+    let mut outcome = Outcome::default();
+    let configuration = find_configuration(directory).unwrap_or_else(|error| {
+        outcome.warnings.extend((!without_secrets).then(|| configuration_warning(report::diagnose(&error))));
+        None
+    });
+    outcome.configuration = configuration.as_ref().filter(|_| !without_secrets).and_then(|found| found.file.clone());
+
+    let mut progress = ProgressLine::new("backed up");
+    let mut out = Packed::new(out, gzip);
+    let program = env!("CARGO_PKG_VERSION");
+    let show = &mut |done: &_| progress.show(done);
+    let Dumped { left_out, files_damaged, .. } =
+        primer_dump::dump(directory, &mut reading, program, secrets, configuration, &mut out, show)?;
+    out.finish().and_then(Write::flush).context("failed to write output")?;
+    if left_out > 0 || files_damaged > 0 {
+        let message =
+            format!("store is corrupt; skipped {files_damaged} unreadable files and {left_out} unreadable records");
+        outcome.warnings.push(Diagnostic::new(message).with_hint("run `primer store check --data DIR` for details"));
+    }
+    Ok(Outcome { left_out, ..outcome })
+}
+
+/// Looks in the usual places for the configuration that uses a data directory.
+fn find_configuration(data: &Path) -> anyhow::Result<Option<Configuration>> {
+    let canonical = data.canonicalize()?;
+    let nearby = [Path::new("."), data, &data.join("..")].map(|directory| directory.join(config::FILE));
+    let named = std::env::var_os("PRIMER_CONFIG").map(PathBuf::from);
+    let candidates = named.into_iter().chain(nearby).chain(system_service::file(config::FILE));
+    let uses_data = |flags: &Flags| {
+        let configured = config::load(flags).ok().and_then(|settings| settings.broker.data);
+        configured.is_some_and(|configured| configured.directory.canonicalize().is_ok_and(|path| path == canonical))
+    };
+    let flags = candidates.map(|file| Flags { config: Some(file), ..Flags::default() }).find(uses_data);
+    flags.as_ref().map(config_files::snapshot).transpose()
+}
+
+fn configuration_warning(error: Diagnostic) -> Diagnostic {
+    error.context("backup is missing the configuration").with_hint("run `primer config check`, then repeat the backup")
+}
+
+fn back_up_running(target: &Target, without_secrets: bool, gzip: bool, out: &mut dyn Write) -> anyhow::Result<Outcome> {
+    let mut control = Control::open(target)?;
+    let mut outcome = if gzip {
+        download(&mut control, without_secrets, out)?
+    } else {
+        // The broker always compresses.
+        let mut plain = MultiGzDecoder::new(out);
+        let outcome = download(&mut control, without_secrets, &mut plain)?;
+        plain.finish()?.flush()?;
+        outcome
+    };
+    // The backup is complete, whatever becomes of the connection.
+    let _ = control.end();
     if !outcome.missing.is_empty() {
-        report::warning(
-            Diagnostic::new(format!(
-                "backup is missing data from {} (unreachable, or running without `--data`)",
-                outcome.missing.join(", ")
-            ))
-            .with_hint(
-                "messages stored only there are not included; check `primer cluster status`, then repeat the backup",
-            ),
+        let nodes = outcome.missing.join(", ");
+        outcome.warnings.push(
+            Diagnostic::new(format!("backup is missing data from {nodes} (unreachable, or running without `--data`)"))
+                .with_hint(
+                    "messages stored only there are missing; check `primer cluster status`, then repeat the backup",
+                ),
         );
     }
     if outcome.left_out > 0 {
-        report::warning(
-            Diagnostic::new(format!("skipped {} corrupt records", outcome.left_out))
-                .with_hint("check the disk for errors"),
-        );
+        let message = format!("skipped {} corrupt records", outcome.left_out);
+        outcome.warnings.push(Diagnostic::new(message).with_hint("check the disk for errors"));
     }
-    let is_complete = outcome.missing.is_empty() && outcome.left_out == 0;
-    Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::from(INCOMPLETE) })
+    Ok(outcome)
 }
 
-fn download(control: &mut Control, with_secrets: bool, out: &mut dyn Write) -> anyhow::Result<Outcome> {
-    let Started { backup, nodes, missing } = control.call(&StartBackup { with_secrets })?;
-    let mut outcome = Outcome { bytes: 0, nodes, missing, left_out: 0 };
+fn download(control: &mut Control, without_secrets: bool, out: &mut dyn Write) -> anyhow::Result<Outcome> {
+    let Started { backup, nodes, missing, configuration, configuration_error } =
+        control.call(&StartBackup { without_secrets })?;
+    let warnings = configuration_error.map(configuration_warning).into_iter().collect();
+    let mut outcome = Outcome { nodes, missing, configuration, warnings, ..Outcome::default() };
     let mut bar = Bar::new();
     let mut is_last = false;
     while !is_last {

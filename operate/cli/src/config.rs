@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, process::ExitCode};
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use primer_config::{Faults, Flags, Settings, explain};
+use primer_config::{Faults, Flags, Machine, Settings, explain};
 use primer_diagnostic::Diagnostic;
 
 use crate::{config_files, features, machine::ThisMachine, serve::ConfigFlags, system_service};
@@ -96,7 +96,12 @@ pub(crate) fn source(flags: &Flags) -> String {
 
 /// Reads the whole configuration. The error has a line for each fault.
 pub(crate) fn load(flags: &Flags) -> anyhow::Result<Settings> {
-    let settings = primer_config::load(flags, &environment()?, &ThisMachine).map_err(explain_faults)?;
+    load_from(flags, &ThisMachine)
+}
+
+/// Like [`load`], but accesses files through `machine`.
+pub(crate) fn load_from(flags: &Flags, machine: &dyn Machine) -> anyhow::Result<Settings> {
+    let settings = primer_config::load(flags, &environment()?, machine).map_err(explain_faults)?;
     features::check(&settings)?;
     Ok(settings)
 }

@@ -42,6 +42,7 @@ mod queue;
 mod reference;
 mod reload;
 mod report;
+mod restore;
 #[cfg(feature = "rules")]
 mod rules;
 mod serve;
@@ -173,8 +174,8 @@ enum Command {
     LogLevel(Box<log_level::Level>),
     /// Back up a running cluster or a stopped broker to a file.
     Backup(Box<backup::Backup>),
-    /// Restore a backup into the data directory of a stopped broker.
-    Restore(dump::Restore),
+    /// Rebuild a site from a backup: its data, configuration and certificates.
+    Restore(restore::Restore),
     /// Check or inspect the data directory of a stopped broker.
     #[command(subcommand)]
     Store(store::Store),
@@ -283,7 +284,7 @@ fn carry_out(command: Command) -> anyhow::Result<ExitCode> {
         Command::Health(what) => cluster::health(&what),
         Command::LogLevel(arguments) => log_level::run(&arguments).map(success),
         Command::Backup(arguments) => backup::run(&arguments),
-        Command::Restore(arguments) => dump::restore(arguments),
+        Command::Restore(arguments) => restore::run(&arguments).map(success),
         Command::Store(what) => store::run(what),
         #[cfg(feature = "tools")]
         Command::Completions(arguments) => completions::complete(&arguments, program()),

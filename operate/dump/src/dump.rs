@@ -20,7 +20,9 @@ use super::{
     format::{End, FORMAT, FORMAT_OF_PARTS, Header, Line, Message, PartHeader, Row, Session},
     keyed,
     lines::hexadecimal,
-    logs, queue_export, tables,
+    logs, queue_export,
+    site::{AUTHORITY_TABLE, Configuration},
+    tables,
 };
 
 /// Result of a dump.
@@ -37,12 +39,15 @@ pub struct Dumped {
 /// Function of table, key and value that returns a value without its secrets, or `None` if the value has none.
 pub type Redact = fn(&str, &str, &[u8]) -> Option<Vec<u8>>;
 
-/// Treatment of the node's identity, of the cluster's secret, and of passwords.
+/// Whether a dump contains the site's CA and the passwords of bridges.
+///
+/// No dump contains the node's key, the cluster secret or the member list. A restored node has none of the original's
+/// replication state, so it must not be able to pass for the original.
 #[derive(Debug, Clone, Copy)]
 pub enum Secrets {
-    /// The dump has them all, and can take the place of the node.
+    /// The dump is enough to rebuild the site.
     Included,
-    /// The dump has nothing about the node's cluster. The function removes the secrets of other components.
+    /// The CA is omitted. The function removes the secrets from other tables.
     LeftOut(Redact),
 }
 
@@ -77,10 +82,12 @@ pub fn dump(
     reading: &mut Reading,
     program: &str,
     secrets: Secrets,
+    configuration: Option<Configuration>,
     out: &mut dyn Write,
     progress: &mut dyn FnMut(&Progress),
 ) -> Result<Dumped, DumpError> {
-    let terms = Terms { program, time: SystemTime::now(), secrets, part: None };
+    let terms =
+        Terms { program, time: SystemTime::now(), secrets, part: None, configuration: configuration.map(Box::new) };
     write(reading, terms, out, progress).map_err(|error| match error {
         DumpError::Store(source) => DumpError::Open { directory: directory.to_owned(), source },
         other => other,
@@ -145,17 +152,19 @@ pub(super) struct Terms<'t> {
     pub(super) time: SystemTime,
     pub(super) secrets: Secrets,
     pub(super) part: Option<PartHeader>,
+    pub(super) configuration: Option<Box<Configuration>>,
 }
 
 pub(super) fn write<C: Contents>(
     store: &mut C,
-    Terms { program, time, secrets, part }: Terms<'_>,
+    terms: Terms<'_>,
     out: &mut dyn Write,
     progress: &mut dyn FnMut(&Progress),
 ) -> Result<Dumped, DumpError> {
-    let number = part.as_ref().map(|part| part.number);
+    let secrets = terms.secrets;
+    let number = terms.part.as_ref().map(|part| part.number);
     let mut writer = Writer::new(out, progress);
-    writer.begin(program, time, store.report().incarnation, part);
+    writer.begin(terms, store.report().incarnation);
     let state = store.state();
     let superseded = export::superseded(state);
     let mut left_out =
@@ -194,10 +203,21 @@ impl<'w> Writer<'w> {
     }
 
     /// Writes the first line.
-    pub(super) fn begin(&mut self, program: &str, time: SystemTime, incarnation: u64, part: Option<PartHeader>) {
-        let format = if part.is_some() { FORMAT_OF_PARTS } else { FORMAT };
-        let time = rfc3339(time);
-        self.write(&Line::PrimerDump(Header { format, program: program.to_owned(), time, incarnation, part }));
+    pub(super) fn begin(&mut self, terms: Terms<'_>, incarnation: u64) {
+        let Terms { program, time, secrets, part, mut configuration } = terms;
+        let without_secrets = matches!(secrets, Secrets::LeftOut(_));
+        if without_secrets {
+            configuration = configuration.map(|configuration| Box::new(configuration.without_secrets()));
+        }
+        self.write(&Line::PrimerDump(Header {
+            format: if part.is_some() { FORMAT_OF_PARTS } else { FORMAT },
+            program: program.to_owned(),
+            time: rfc3339(time),
+            incarnation,
+            part,
+            without_secrets,
+            configuration,
+        }));
     }
 
     /// Writes the last line.
@@ -262,8 +282,10 @@ impl<'w> Writer<'w> {
         let mut left_out = 0;
         for (mut table, nonsense) in tables::tables_without_hold(state) {
             match secrets {
+                Secrets::Included if table.name == AUTHORITY_TABLE => {}
+                // This also matches the table of the CA.
+                _ if primer_broker::cluster::is_membership_table(&table.name) => continue,
                 Secrets::Included => {}
-                Secrets::LeftOut(_) if primer_broker::cluster::is_membership_table(&table.name) => continue,
                 Secrets::LeftOut(redact) => table.redact(redact),
             }
             left_out += nonsense;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{
     queue_lines::{Queue, QueuePlace},
+    site::Configuration,
     tables::Table,
 };
 
@@ -55,6 +56,11 @@ pub(super) struct Header {
     pub(super) incarnation: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) part: Option<PartHeader>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) without_secrets: bool,
+    /// Only the first part of a cluster backup has this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) configuration: Option<Box<Configuration>>,
 }
 
 /// Place of a dump in a backup of a cluster.

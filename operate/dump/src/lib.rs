@@ -26,6 +26,7 @@ mod queue_export;
 mod queue_lines;
 mod restore;
 mod scan;
+mod site;
 mod survey;
 mod tables;
 mod union;
@@ -41,8 +42,9 @@ pub use self::{
     dump::{Dumped, Redact, Secrets, dump, look_for, open},
     gzip::{Packed, unpack},
     mosquitto::{Converted, DatabaseError, convert_mosquitto},
-    restore::{Restore, Restored, Source, restore},
+    restore::{BackupReader, ExistingData, Restore, Restored, Source, Staged, restore},
     scan::{ScannedMessage, ScannedPlace, scan},
+    site::{AUTHORITY_KEY, AUTHORITY_TABLE, Configuration, SavedFile},
     survey::{File, Oldest, Queue, Survey, Table, survey},
 };
 
@@ -220,7 +222,9 @@ impl Hint for DumpError {
             Self::CutOff { .. } | Self::Altered { .. } | Self::Count { .. } => {
                 "copy the file again, or create a new backup"
             }
-            Self::NotEmpty { .. } => "choose another directory, or use `--merge` to add to this one",
+            Self::NotEmpty { .. } => {
+                "choose another directory, or use `--merge` to add the backup to the existing data"
+            }
             Self::Damaged { .. } => {
                 "start the broker once to set the corrupt files aside, or restore into another directory"
             }

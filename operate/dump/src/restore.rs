@@ -5,24 +5,32 @@ use std::{
     io::{BufRead, Read},
     path::{Path, PathBuf},
     sync::Arc,
+    time::SystemTime,
 };
 
 use primer::internal::{
     frontend::FoundRows,
-    log::{FoundBatches, offline::LogImport},
+    log::{
+        FoundBatches,
+        offline::{LogImport, StoredLog},
+    },
     storage::{Building, Disk, Folder, OpenError, Options, Reading},
 };
 
 use super::{
-    DumpError, Progress, Redact, export,
-    format::Line,
+    DumpError, Progress, Redact, Secrets,
+    dump::{self, Terms},
+    export,
+    format::{Header, Line},
     gzip::{open_file, unpack},
     import::Importer,
     keyed,
     lines::Lines,
     logs,
     merge::{self, Queues},
-    queue_export, tables,
+    queue_export,
+    site::Configuration,
+    tables,
     union::{Take, Union},
 };
 use crate::format::LineError;
@@ -44,14 +52,25 @@ impl std::fmt::Debug for Source {
     }
 }
 
+/// What to do if the data directory already contains a store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExistingData {
+    /// Fail unless the store is empty.
+    Refuse,
+    /// Replace a store that has no sessions, queues, messages or devices, such as that of a new site. Otherwise, fail.
+    ReplaceUnused,
+    /// Keep everything that the dump does not have. Queues with the same name are combined.
+    Merge,
+}
+
 /// Options of a restore.
 pub struct Restore {
     /// The data directory, created if missing.
     pub directory: PathBuf,
     /// Options of the new store.
     pub store: Options,
-    /// True to keep existing data with names that the dump does not have. Queues of the same name are united.
-    pub merge: bool,
+    /// How to treat an existing store.
+    pub existing: ExistingData,
     /// True if the broker is to connect to no cluster and to no remote until an operator says so.
     pub holds: bool,
     /// Function with which dumps leave out secrets. A merge keeps a value of which the dump has that form.
@@ -60,9 +79,9 @@ pub struct Restore {
 
 impl std::fmt::Debug for Restore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { directory, store, merge, .. } = self;
+        let Self { directory, store, existing, .. } = self;
         let mut debug = f.debug_struct("Restore");
-        debug.field("directory", directory).field("store", store).field("merge", merge).finish_non_exhaustive()
+        debug.field("directory", directory).field("store", store).field("existing", existing).finish_non_exhaustive()
     }
 }
 
@@ -100,75 +119,215 @@ pub struct Restored {
 /// # Errors
 /// Returns a [`DumpError`]. The data directory is then unchanged.
 pub fn restore(what: Restore, source: Source, progress: &mut dyn FnMut(&Progress)) -> Result<Restored, DumpError> {
-    let path = match source {
-        Source::File(path) => path,
-        Source::Stream(stream) => {
-            let input = unpack(stream).map_err(|source| DumpError::Read { line: 0, source })?;
-            return restore_dump(what, input, progress);
-        }
-    };
-    let (mut lines, header) = Lines::begin_part(open_file(&path)?)?;
-    let Some(part) = header.part else {
-        lines.check()?;
-        return restore_dump(what, open_file(&path)?, progress);
-    };
-    let union = Union::read(&path)?;
-    let left_out = union.left_out;
-    let mut done = Progress::default();
-    let restored = build(what, union.incarnation, |take| {
-        union.visit(&path, &mut |line, number| {
-            done.count(&line);
-            progress(&done);
-            take(line, number)
-        })
-    })?;
-    Ok(Restored { progress: done, left_out: restored.left_out + left_out, missing_nodes: part.missing, ..restored })
+    BackupReader::open(source)?.stage(what, progress)?.commit()
 }
 
-fn restore_dump(
-    what: Restore,
-    input: impl BufRead,
-    progress: &mut dyn FnMut(&Progress),
-) -> Result<Restored, DumpError> {
-    let (mut lines, header) = Lines::begin(input)?;
-    let restored = build(what, header.incarnation, |take| {
-        while let Some((line, number)) = lines.next_numbered()? {
-            take(line, number)?;
-            progress(&lines.progress);
-        }
-        Ok(())
-    })?;
-    Ok(Restored { progress: lines.progress, left_out: restored.left_out + lines.left_out, ..restored })
+/// A backup whose header has been read.
+pub struct BackupReader {
+    header: Header,
+    body: Body,
 }
 
-/// Builds the new store from the lines that `feed` passes on, and puts it in place if `feed` succeeds.
+enum Body {
+    Single(Lines<Box<dyn BufRead>>),
+    Cluster(PathBuf, Union),
+}
+
+impl std::fmt::Debug for BackupReader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BackupReader").field("header", &self.header).finish_non_exhaustive()
+    }
+}
+
+impl BackupReader {
+    /// Opens a backup. A file is verified in full, but a stream only when it is [staged](Self::stage).
+    ///
+    /// # Errors
+    /// Returns an error if the backup is unreadable or invalid.
+    pub fn open(source: Source) -> Result<Self, DumpError> {
+        let input = match source {
+            Source::Stream(stream) => unpack(stream).map_err(|source| DumpError::Read { line: 0, source })?,
+            Source::File(path) => {
+                let (mut lines, header) = Lines::begin_part(open_file(&path)?)?;
+                if header.part.is_some() {
+                    let union = Union::read(&path)?;
+                    return Ok(Self { header, body: Body::Cluster(path, union) });
+                }
+                lines.check()?;
+                open_file(&path)?
+            }
+        };
+        let (lines, header) = Lines::begin(input)?;
+        Ok(Self { header, body: Body::Single(lines) })
+    }
+
+    /// Returns the configuration of the node that was backed up, if it was known.
+    #[must_use]
+    pub fn configuration(&self) -> Option<&Configuration> {
+        self.header.configuration.as_deref()
+    }
+
+    /// Returns false if the secrets were deliberately omitted.
+    #[must_use]
+    pub const fn has_secrets(&self) -> bool {
+        !self.header.without_secrets
+    }
+
+    /// Returns true if the backup was taken from a running cluster.
+    #[must_use]
+    pub const fn is_of_cluster(&self) -> bool {
+        self.header.part.is_some()
+    }
+
+    /// Returns the time of the backup, in RFC 3339 format.
+    #[must_use]
+    pub fn time(&self) -> &str {
+        &self.header.time
+    }
+
+    /// Builds the new store next to the existing one.
+    ///
+    /// # Errors
+    /// Returns a [`DumpError`]. The data directory is then unchanged.
+    pub fn stage(self, what: Restore, progress: &mut dyn FnMut(&Progress)) -> Result<Staged, DumpError> {
+        let mut done = Progress::default();
+        let (mut staged, left_out) = match self.body {
+            Body::Single(mut lines) => {
+                let staged = build(what, self.header.incarnation, |take| {
+                    while let Some((line, number)) = lines.next_numbered()? {
+                        take(line, number)?;
+                        progress(&lines.progress);
+                    }
+                    Ok(())
+                })?;
+                done = lines.progress;
+                (staged, lines.left_out)
+            }
+            Body::Cluster(path, union) => {
+                let left_out = union.left_out;
+                let staged = build(what, union.incarnation, |take| {
+                    union.visit(&path, &mut |line, number| {
+                        done.count(&line);
+                        progress(&done);
+                        take(line, number)
+                    })
+                })?;
+                (staged, left_out)
+            }
+        };
+        staged.restored.progress = done;
+        staged.restored.left_out += left_out;
+        staged.restored.missing_nodes = self.header.part.map(|part| part.missing).unwrap_or_default();
+        Ok(staged)
+    }
+}
+
+/// A verified new store that has not replaced the existing one yet. Dropping it abandons the restore.
+pub struct Staged {
+    // Fields are dropped in this order: files are closed before they are deleted, and the lock is released last.
+    old_logs: Vec<StoredLog>,
+    log_import: LogImport,
+    importer: Importer,
+    building: Building,
+    existing: Reading,
+    folder: Arc<dyn Disk>,
+    directory: PathBuf,
+    restored: Restored,
+    authority: Option<Vec<u8>>,
+    replaced: Option<Vec<u8>>,
+}
+
+impl std::fmt::Debug for Staged {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Staged").field("directory", &self.directory).finish_non_exhaustive()
+    }
+}
+
+impl Staged {
+    /// Returns the CA from the backup, in its stored form.
+    #[must_use]
+    pub fn authority(&self) -> Option<&[u8]> {
+        self.authority.as_deref()
+    }
+
+    /// Returns a dump of the [unused store](ExistingData::ReplaceUnused) that is about to be replaced, unless it is
+    /// empty.
+    #[must_use]
+    pub fn replaced_store(&self) -> Option<&[u8]> {
+        self.replaced.as_deref()
+    }
+
+    /// Adds a CA to a store whose backup had none.
+    ///
+    /// # Errors
+    /// Returns an error if the new store is full.
+    pub fn add_authority(&mut self, authority: Vec<u8>) -> Result<(), DumpError> {
+        let table = tables::Table::with_authority(authority);
+        if self.importer.has_table(&table.name) { Ok(()) } else { self.importer.table(&table) }
+    }
+
+    /// Replaces the existing store.
+    ///
+    /// # Errors
+    /// Returns an error if the new store cannot be completed. The data directory is then unchanged.
+    pub fn commit(mut self) -> Result<Restored, DumpError> {
+        // The certificates next to the existing store were signed by its CA, so a backup without one keeps it.
+        if let Some(authority) = authority_of(&self.existing) {
+            self.add_authority(authority)?;
+        }
+        self.importer.finish(&mut self.log_import)?;
+        self.log_import.keep();
+        drop(self.existing); // closes the old store before its files are replaced
+        self.building.take_place().map_err(|source| DumpError::Build { directory: self.directory, source })?;
+        for log in self.old_logs {
+            // The next start reports files that cannot be removed.
+            let _ = log.delete();
+        }
+        drop(self.folder);
+        Ok(self.restored)
+    }
+}
+
+fn authority_of(store: &Reading) -> Option<Vec<u8>> {
+    tables::tables(store.state()).find_map(|(table, _)| table.authority())
+}
+
+/// Builds the new store from the lines that `feed` passes on.
 fn build(
     what: Restore,
     incarnation: u64,
     feed: impl FnOnce(Take<'_>) -> Result<(), DumpError>,
-) -> Result<Restored, DumpError> {
-    let Restore { directory, store, merge, holds, redact } = what;
+) -> Result<Staged, DumpError> {
+    let Restore { directory, store, existing: policy, holds, redact } = what;
+    let merge = policy == ExistingData::Merge;
     let folder: Arc<dyn Disk> = Arc::new(Folder::take(&directory)?);
     let opened = |source: OpenError| DumpError::Open { directory: directory.clone(), source };
     let look = || Reading::open(Arc::clone(&folder)).map_err(opened);
     let mut restored = Restored::default();
     let mut existing = look()?;
-    look_at(&directory, &mut existing, merge)?;
+    look_at(&directory, &mut existing, policy)?;
     let mut there = Queues::new();
+    let mut replaced = None;
+    // A store can be visited only once, so it is reopened after each visit.
     if merge && queue_export::queues(existing.state()).next().is_some() {
         there = merge::queues_of(&mut existing, &mut restored).map_err(opened)?;
         drop(existing);
-        existing = look()?; // a store can be visited only once
+        existing = look()?;
+    } else if !merge && tables::tables_without_hold(existing.state()).next().is_some() {
+        drop(existing);
+        replaced = Some(dump_to_memory(&mut look()?)?);
+        existing = look()?;
     }
     let failed = |source| DumpError::Build { directory: directory.clone(), source };
     let building = Building::begin(&directory).map_err(failed)?;
     let mut importer = Importer::new(new_store(&building, &store, incarnation, &existing).map_err(opened)?, merge);
     let mut log_import = LogImport::new(Arc::clone(&folder));
+    let mut authority = None;
     feed(&mut |mut line, number| {
         if let Line::Table(table) = &mut line {
-            table.keep_secrets(existing.state(), redact);
-            if table.is_accounts() {
-                table.keep_entries(existing.state());
+            authority = authority.take().or_else(|| table.authority());
+            if merge {
+                table.merge_existing(existing.state(), redact);
             }
         }
         take(line, &there, &mut importer, &mut log_import)?.map_err(|LineError { says, expected }| {
@@ -190,16 +349,15 @@ fn build(
     for log in &mut old_logs {
         restored.left_out += logs::keep(&mut log_import, log)?;
     }
-    importer.finish(&mut log_import)?;
-    log_import.keep();
-    drop(existing); // closes the old store before its files are replaced
-    building.take_place().map_err(failed)?;
-    for log in old_logs {
-        // The next start reports files that cannot be removed.
-        let _ = log.delete();
-    }
-    drop(folder);
-    Ok(restored)
+    Ok(Staged { old_logs, log_import, importer, building, existing, folder, directory, restored, authority, replaced })
+}
+
+fn dump_to_memory(store: &mut Reading) -> Result<Vec<u8>, DumpError> {
+    let program = env!("CARGO_PKG_VERSION");
+    let terms = Terms { program, time: SystemTime::now(), secrets: Secrets::Included, part: None, configuration: None };
+    let mut bytes = Vec::new();
+    dump::write(store, terms, &mut bytes, &mut |_| {})?;
+    Ok(bytes)
 }
 
 /// Creates the new store. When full it refuses messages instead of evicting restored ones, and its incarnation is
@@ -214,12 +372,12 @@ fn new_store(
     building.store(Options { evicts: false, ..options.clone() }, incarnation)
 }
 
-/// Checks that the existing store permits a restore: undamaged, and empty unless `merge` is set.
-fn look_at(directory: &Path, existing: &mut Reading, merge: bool) -> Result<(), DumpError> {
+/// Checks that the existing store permits a restore: it must be intact, and contain no more than `policy` allows.
+fn look_at(directory: &Path, existing: &mut Reading, policy: ExistingData) -> Result<(), DumpError> {
     if existing.report().files_damaged() > 0 || existing.report().damaged > 0 {
         return Err(DumpError::Damaged { directory: directory.to_owned() });
     }
-    if merge {
+    if policy == ExistingData::Merge {
         return Ok(());
     }
     let sessions = existing.state().queues().filter(|(_, queue)| export::client_id(queue).is_some()).count() as u64;
@@ -235,10 +393,16 @@ fn look_at(directory: &Path, existing: &mut Reading, merge: bool) -> Result<(), 
     let mut rows = 0;
     let visited = existing.visit(&mut |state, stored| records += u64::from(found.take(state, &stored)));
     visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
-    let invalid = keyed::visit(&found, existing.state(), &mut |_| rows += 1);
+    let mut device_rows = 0;
+    let invalid = keyed::visit(&found, existing.state(), &mut |row| {
+        rows += 1;
+        // A broker writes to its audit trail and to `devices/events` even if no client ever connects.
+        device_rows += u64::from(row.table.starts_with("devices/") && row.table != "devices/events");
+    });
     let rows = rows + invalid;
     let messages = existing.report().messages.saturating_sub(records);
-    if sessions > 0 || says_something || tables > 0 || rows > 0 || messages > 0 {
+    let is_used = sessions > 0 || says_something || device_rows > 0 || messages > 0;
+    if is_used || policy == ExistingData::Refuse && (tables > 0 || rows > 0) {
         return Err(DumpError::NotEmpty { directory: directory.to_owned(), sessions, queues, tables, rows, messages });
     }
     Ok(())

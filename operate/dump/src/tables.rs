@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Redact,
     format::{Base64, LineError, line_error},
+    site::{AUTHORITY_KEY, AUTHORITY_TABLE},
 };
 
 /// A table. The largest table fits on a single line of about 12 MB.
@@ -44,6 +45,18 @@ impl Table<'_> {
         Self { name: restore_hold::TABLE.into(), entries: vec![held] }
     }
 
+    /// Returns the table that stores a CA.
+    pub(super) fn with_authority(authority: Vec<u8>) -> Self {
+        let entry = Entry { key: AUTHORITY_KEY.into(), value: Base64(authority.into()) };
+        Self { name: AUTHORITY_TABLE.into(), entries: vec![entry] }
+    }
+
+    /// Returns the CA, if this is the table that stores it.
+    pub(super) fn authority(&self) -> Option<Vec<u8>> {
+        let entry = self.entries.iter().find(|entry| self.name == AUTHORITY_TABLE && entry.key == AUTHORITY_KEY)?;
+        Some(entry.value.0.to_vec())
+    }
+
     pub(super) fn is_hold(&self) -> bool {
         self.name == restore_hold::TABLE
     }
@@ -56,8 +69,21 @@ impl Table<'_> {
         }
     }
 
+    /// Prepares a table from a dump for a merge, in which it replaces the store's table of the same name.
+    pub(super) fn merge_existing(&mut self, state: &StoreState, redact: Redact) {
+        self.keep_secrets(state, redact);
+        if self.is_accounts() {
+            self.keep_entries(state);
+        } else if self.name == AUTHORITY_TABLE
+            && let Some(existing) = tables(state).find_map(|(table, _)| table.authority())
+        {
+            // A merge leaves the certificates alone, so it must also keep the CA that signed them.
+            *self = Self::with_authority(existing);
+        }
+    }
+
     /// Takes the values of a store in place of their redacted forms.
-    pub(super) fn keep_secrets(&mut self, state: &StoreState, redact: Redact) {
+    fn keep_secrets(&mut self, state: &StoreState, redact: Redact) {
         let Some((_, existing)) = state.queues().find(|(_, one)| read_table_name(&one.name) == Some(&self.name)) else {
             return;
         };
@@ -75,7 +101,7 @@ impl Table<'_> {
     }
 
     /// Adds the entries that only the table of the same name in a store has.
-    pub(super) fn keep_entries(&mut self, state: &StoreState) {
+    fn keep_entries(&mut self, state: &StoreState) {
         let Some((existing, _)) = tables(state).find(|(table, _)| table.name == self.name) else { return };
         let known: HashSet<String> = self.entries.iter().map(|entry| entry.key.to_string()).collect();
         for Entry { key, value } in existing.entries.into_iter().filter(|entry| !known.contains(&*entry.key)) {

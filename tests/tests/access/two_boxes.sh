@@ -56,7 +56,7 @@ done
 if [ "$kind" != directory ]; then
     serve 1
     says refused mosquitto_pub -h 10.9.0.1 -t hello -m stranger
-    says "permission denied to manage\|failed to connect to" on 1 "$as_nobody primer backup --with-secrets -"
+    says "permission denied to manage\|failed to connect to" on 1 "$as_nobody primer backup -"
     says 'stop the broker before' on 1 "$operator primer init $install"
     kill "$(pgrep -x primer)"
     wait $!
@@ -94,7 +94,7 @@ for box in 1 2; do
     says BAD_USERNAME sign_in boiler stolen
     says 'not authori' mosquitto_pub $tls -t hello -m stranger
     says 'not authori' on $box "$as_nobody primer key create mine"
-    says "permission denied to manage" on $box "$as_nobody primer backup --with-secrets - -u boiler -P stolen"
+    says "permission denied to manage" on $box "$as_nobody primer backup - -u boiler -P stolen"
     mosquitto_pub $sensor -r -t devices/boiler/celsius -m "8$box"
     says "8$box" mosquitto_sub $sensor -t '#' -C 1 -W 20
     for topic in door/open '$delayed/1/door/open' '$queue/jobs' '$queue/bridge/up' '$CONTROL/access/v1'; do
@@ -113,3 +113,17 @@ eventually test -s loot
 on 1 "echo new | $operator primer user passwd boiler"
 wait $thief || true
 says 'bad user name' mosquitto_pub $sensor -t devices/boiler/celsius -m 0
+
+# Both boxes are destroyed. The first one is rebuilt from a backup, and a device reconnects with its old ca.crt.
+if [ "$kind" = debian ]; then
+    all_stopped() { ! pgrep -x primer; }
+    on 1 "primer backup site.jsonl.gz"
+    kill -9 $(pgrep -x primer)
+    eventually all_stopped
+    rm log.1
+    on 1 "rm -r /etc/primer/* /var/lib/primer/*; install -g 10001 -m 640 '$packaging/primer.toml' /etc/primer"
+    says 'keep their ca.crt' on 1 "primer restore site.jsonl.gz --install --connect"
+    serve 1
+    mosquitto_pub -h 10.9.0.1 -p 8883 --cafile ca.crt -u device -P "$device" -q 1 -t hello -m again
+    says boiler on 1 "primer user ls"
+fi

@@ -47,12 +47,12 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
     );
     let node = &mut cluster.nodes[0];
     stop(node);
-    for (option, has_secrets) in [(&["--with-secrets"][..], true), (&[], false)] {
+    for (option, has_secrets) in [(&[][..], true), (&["--without-secrets"], false)] {
         run_beside(node, &[&["backup", "--data", "data", "all.jsonl"], option].concat());
         let dump = std::fs::read_to_string(node.dir().join("all.jsonl")).expect("a dump");
         // In base64, a text has one of three forms.
         let has_password = ["aHVudGVy", "h1bnRlcj", "odW50ZXIy"].iter().any(|form| dump.contains(form));
-        assert_eq!([has_password, dump.contains(r#""name":"$cluster""#)], [has_secrets; 2]);
+        assert_eq!([has_password, dump.contains(r#""name":"$cluster""#)], [has_secrets, false]);
     }
     run_beside(node, &["restore", "--data", "spare", "all.jsonl"]);
     node.start_again();

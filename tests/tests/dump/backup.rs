@@ -163,9 +163,9 @@ fn a_backup_over_rest_restores_and_is_audited() {
     let mut response = Vec::new();
     http.open("GET backup").read_to_end(&mut response).expect("a response");
     let body = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a head") + 4;
-    assert!(String::from_utf8_lossy(&response[..body]).contains("attachment; filename=\"primer-"));
+    assert!(String::from_utf8_lossy(&response[..body]).contains("-with-secrets.jsonl.gz\""));
     fs::write(place.arg("backup"), &response[body..]).expect("a file");
-    http.expect("GET audit", 200, &["GET /backup"]);
+    http.expect("GET audit", 200, &["GET /backup with secrets"]);
     assert_eq!(durable(&restore(&place, &place.arg("backup")), "away").recv().text(), "message 0 for away");
 }
 

@@ -156,7 +156,7 @@ fn a_broker_on_what_was_restored_goes_on_as_the_one_that_was_dumped() {
     let before = files(&place.file("first"));
     let dump = primer(&["backup", "--data", &first]).good();
     assert!(before == files(&place.file("first")), "a dump changes nothing");
-    assert_eq!(dump.stderr, "", "nobody watches, and nothing is said");
+    assert!(dump.stderr.starts_with("note: the backup includes secrets"), "{}", dump.stderr);
     primer_with(&["restore", "--data", &second, "-"], &dump.stdout).good();
     // The same with compressed files.
     let packed = place.arg("dump.gz");

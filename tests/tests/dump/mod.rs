@@ -10,5 +10,6 @@ mod merge;
 mod queue_lines;
 mod queues;
 mod rows;
+mod site;
 mod store;
 mod tables;

@@ -11,7 +11,7 @@ use anyhow::Context;
 use primer_broker::storage;
 use primer_config::mosquitto::{BridgeSession, bridge_sessions};
 use primer_diagnostic::Diagnostic;
-use primer_dump::{Converted, Restore, Source};
+use primer_dump::{Converted, ExistingData, Restore, Source};
 
 use crate::{
     data_dir::{budget_bytes, leave_to_owner},
@@ -44,7 +44,8 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
     let warnings: Vec<_> = omissions.into_iter().map(Diagnostic::new).chain(doubts).collect();
 
     let store = storage::Options { budget_bytes: budget_bytes(directory), ..storage::Options::default() };
-    let what = Restore { directory: directory.to_owned(), store, merge, holds: false, redact: |_, _, _| None };
+    let existing = if merge { ExistingData::Merge } else { ExistingData::Refuse };
+    let what = Restore { directory: directory.to_owned(), store, existing, holds: false, redact: |_, _, _| None };
     let restored = primer_dump::restore(what, Source::Stream(Box::new(Cursor::new(dump))), &mut |_| {});
     leave_to_owner(directory);
     restored.with_context(nothing_imported)?;

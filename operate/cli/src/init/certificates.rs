@@ -13,38 +13,61 @@ use rcgen::{
     IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
 };
 use serde::{Deserialize, Serialize};
-use x509_parser::oid_registry::OID_X509_EXT_NAME_CONSTRAINTS;
+use x509_parser::{extensions::GeneralName, oid_registry::OID_X509_EXT_NAME_CONSTRAINTS, pem::parse_x509_pem};
 
 /// Domain of multicast DNS (RFC 6762), in which each later box has a name.
 const LOCAL_DOMAIN: &str = "local";
+
+/// Start of the common name of every site's CA.
+const CA_NAME: &str = "Primer CA of";
 
 const NAME_CONSTRAINTS: &[u64] = &[2, 5, 29, 30];
 
 /// Certificate and private key, in PEM.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Certified {
-    pub(super) certificate: String,
-    pub(super) key: String,
+pub(crate) struct Certified {
+    pub(crate) certificate: String,
+    pub(crate) key: String,
+}
+
+impl Certified {
+    /// Returns the certificate's names and addresses, or `None` if it was not issued by a CA from `primer init`.
+    pub(crate) fn hosts_if_from_site_ca(&self) -> Option<Vec<String>> {
+        let (_, pem) = parse_x509_pem(self.certificate.as_bytes()).ok()?;
+        let certificate = pem.parse_x509().ok()?;
+        if !certificate.issuer().iter_common_name().next()?.as_str().ok()?.starts_with(CA_NAME) {
+            return None;
+        }
+        let host = |name: &GeneralName<'_>| match *name {
+            GeneralName::DNSName(name) => Some(name.to_owned()),
+            GeneralName::IPAddress(bytes) => {
+                let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+                Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+            }
+            _ => None,
+        };
+        Some(certificate.subject_alternative_name().ok()??.value.general_names.iter().filter_map(host).collect())
+    }
 }
 
 /// Authority of a site.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Authority {
-    pub(super) own: Certified,
+pub(crate) struct Authority {
+    pub(crate) own: Certified,
     /// Names and addresses that the operator has given for the first box. Each box has them in its certificate.
-    pub(super) shared_hosts: Vec<String>,
+    pub(crate) shared_hosts: Vec<String>,
     /// Names and networks for which the authority vouches.
-    pub(super) permitted: Vec<String>,
+    pub(crate) permitted: Vec<String>,
 }
 
 impl Authority {
     /// Creates an authority for some hosts, and for the private networks of this machine.
-    pub(super) fn new(name: &str, shared_hosts: Vec<String>, own_hosts: &[String]) -> anyhow::Result<Self> {
+    pub(crate) fn new(name: &str, shared_hosts: Vec<String>, own_hosts: &[String]) -> anyhow::Result<Self> {
         let mut permitted = [&shared_hosts, own_hosts, &[LOCAL_DOMAIN.to_owned()]].concat();
         permitted.extend(private_networks().iter().map(Ipv4Net::to_string));
 
         let key = KeyPair::generate()?;
-        let mut parameters = parameters(&format!("Primer CA of {name}"), &[])?;
+        let mut parameters = parameters(&format!("{CA_NAME} {name}"), &[])?;
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         parameters.custom_extensions = vec![name_constraints(&permitted, &key)?];
@@ -53,7 +76,7 @@ impl Authority {
     }
 
     /// Returns true if the constraints allow a name or an address. One other host would make a whole certificate void.
-    pub(super) fn vouches_for(&self, host: &str) -> bool {
+    pub(crate) fn vouches_for(&self, host: &str) -> bool {
         self.permitted.iter().any(|permitted| match (network(permitted), network(host)) {
             (Some(permitted), Some(host)) => permitted.contains(&host),
             (None, None) => host == permitted || has_subdomains(permitted) && host.ends_with(&format!(".{permitted}")),
@@ -61,15 +84,20 @@ impl Authority {
         })
     }
 
-    /// Creates the key and the certificate of a box.
-    pub(super) fn sign(&self, name: &str, hosts: &[String]) -> Result<Certified, rcgen::Error> {
+    /// Returns the individual names and addresses that the CA was created for, which are those of the first node.
+    pub(crate) fn permitted_hosts(&self) -> Vec<String> {
+        self.permitted.iter().filter(|host| *host != LOCAL_DOMAIN && !host.contains('/')).cloned().collect()
+    }
+
+    /// Issues a node's certificate for a private key in PEM format, or for a new key.
+    pub(crate) fn sign(&self, name: &str, hosts: &[String], key: Option<&str>) -> Result<Certified, rcgen::Error> {
         let issuer = Issuer::from_ca_cert_pem(&self.own.certificate, KeyPair::from_pem(&self.own.key)?)?;
         // With the space, no client takes the common name for a host outside of the constraints.
         let mut parameters = parameters(&format!("Primer {name}"), hosts)?;
         parameters.is_ca = IsCa::ExplicitNoCa;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.use_authority_key_identifier_extension = true; // strict clients demand it (RFC 5280, 4.2.1.1)
-        let key = KeyPair::generate()?;
+        let key = key.map_or_else(KeyPair::generate, KeyPair::from_pem)?;
         Ok(Certified { certificate: parameters.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
     }
 }
@@ -143,7 +171,7 @@ mod tests {
         let der = |one: &Certified| CertificateDer::from_pem_slice(one.certificate.as_bytes()).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add(der(&authority.own)).unwrap();
-        let server = der(&authority.sign("box", &[host.to_owned()]).unwrap());
+        let server = der(&authority.sign("box", &[host.to_owned()], None).unwrap());
         let server = (&server).try_into().unwrap();
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
         rustls::client::verify_server_cert_signed_by_trust_anchor(&server, &roots, &[], UnixTime::now(), algorithms)

@@ -1,11 +1,11 @@
 //! `primer init`: the configuration, the certificate and the data directory of a box in a local network.
 
-mod certificates;
+pub(crate) mod certificates;
 mod site;
 
 use std::{
     fs,
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr, TcpListener},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
@@ -14,10 +14,9 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use primer::internal::{
     system::host_name,
-    tls::{Invitation, own_ips},
+    tls::{CLUSTER_PORT, Invitation, own_ips},
 };
-use primer_broker::Options;
-use primer_config::{Flags, mosquitto::Service};
+use primer_config::{Flags, Origin, Settings, mosquitto::Service};
 use primer_diagnostic::Diagnostic;
 
 pub(crate) use self::site::share_authority;
@@ -33,15 +32,23 @@ use crate::{
 /// Configuration, with placeholders in braces.
 const TEMPLATE: &str = include_str!("primer.toml");
 
-const PUBLIC: u32 = 0o644;
-const PRIVATE: u32 = 0o600;
+pub(crate) const PUBLIC: u32 = 0o644;
+pub(crate) const PRIVATE: u32 = 0o600;
+
+const MQTT_PORT: u16 = 1883;
+const TLS_PORT: u16 = 8883;
+const HTTP_PORT: u16 = 18083;
+
+/// Number of port offsets that are tried for another node on the same machine.
+const PORT_OFFSETS: u16 = 100;
 
 /// Options of `primer init`.
 #[derive(Debug, Args)]
 pub(crate) struct Init {
     /// Directory for the configuration, keys and data. Created if it does not exist [default: the current directory].
     directory: Option<PathBuf>,
-    /// Join an existing cluster, using the invitation printed by `primer cluster invite` on one of its nodes.
+    /// Join an existing cluster, using the invitation printed by `primer cluster invite` on one of its nodes. If
+    /// another node is running on this machine, the new node uses the next free ports.
     #[arg(long, value_name = "SECRET@HOST")]
     join: Option<String>,
     /// Additional hostname or IP address that devices connect to, such as a shared virtual address. Can be repeated.
@@ -70,19 +77,26 @@ struct Setup<'i> {
     name: String,
     /// Data directory, as the configuration names it.
     data: PathBuf,
+    /// Amount added to all default ports.
+    port_offset: u16,
 }
 
 pub(crate) fn run(init: &Init) -> anyhow::Result<()> {
     init.join.as_deref().map(str::parse::<Invitation>).transpose().context("invalid value for `--join`")?;
-    let setup = Setup::of(init);
+    let mut setup = Setup::of(init);
     setup.check_directory()?;
-    let options = setup.options()?;
+    let mut settings = setup.settings()?;
+    if init.join.is_some() && !init.install && is_default(&settings, "cluster.bind") {
+        setup.port_offset = free_port_offset();
+        settings = setup.settings()?;
+    }
+    let options = settings.broker.clone();
     let data = options.data.as_ref().context("no data directory is configured")?.directory.clone();
 
     let runtime = tokio::runtime::Runtime::new().context("failed to start async runtime")?;
     let outcome = runtime.block_on(async {
         let site = Site::open(options)?;
-        let outcome = setup.carry_out(&site).await;
+        let outcome = setup.carry_out(&site, &settings).await;
         site.stop().await;
         outcome
     });
@@ -99,12 +113,12 @@ impl<'i> Setup<'i> {
         });
         if init.install {
             let Service { configuration, data, .. } = Service::default();
-            return Self { init, directory: configuration, name, data };
+            return Self { init, directory: configuration, name, data, port_offset: 0 };
         }
         // The variable overrides the file at each start, as in the container image.
         let data = std::env::var_os("PRIMER_DATA").and_then(|path| std::path::absolute(path).ok());
         let directory = init.directory.clone().unwrap_or_else(|| ".".into());
-        Self { init, directory, name, data: data.unwrap_or_else(|| "data".into()) }
+        Self { init, directory, name, data: data.unwrap_or_else(|| "data".into()), port_offset: 0 }
     }
 
     /// Creates the directory, and checks that nothing in it would be lost.
@@ -131,21 +145,12 @@ impl<'i> Setup<'i> {
                     .with_hint(format!("{remedy}, or use `--renew` to reissue the certificate"))
             );
         }
-        if system_service::is_installed() && !self.init.install && self.init.directory.is_none() {
-            bail!(
-                Diagnostic::new("Primer is installed as a system service on this machine")
-                    .with_hint("use `--install` to set up the service, or specify a directory such as `.`")
-            );
-        }
-        if self.init.install {
-            let is_ready = self.directory.is_dir() && self.data.is_dir() && rustix::process::geteuid().is_root();
-            ensure!(is_ready, "`--install` requires root privileges and the directories created by the Debian package");
-        }
+        check_target(self.init.install, self.init.directory.as_deref())?;
         fs::create_dir_all(&self.directory).with_context(|| format!("failed to create {}", self.directory.display()))
     }
 
-    /// Returns the options with which `primer serve` is going to open the data directory and the cluster.
-    fn options(&self) -> anyhow::Result<Options> {
+    /// Returns the settings with which `primer serve` is going to open the data directory and the cluster.
+    fn settings(&self) -> anyhow::Result<Settings> {
         let mut flags = Flags::default();
         if self.init.renew {
             flags.config = Some(self.directory.join(config::FILE));
@@ -153,16 +158,19 @@ impl<'i> Setup<'i> {
             let data = self.directory.join(&self.data).display().to_string();
             flags.keys = vec![("storage.directory".into(), vec![data]), ("node.name".into(), vec![self.name.clone()])];
         }
-        Ok(config::load(&flags)?.broker)
+        if self.port_offset > 0 {
+            flags.set = vec![("cluster.bind".into(), format!(":{}", CLUSTER_PORT + self.port_offset))];
+        }
+        config::load(&flags)
     }
 
-    async fn carry_out(&self, site: &Site) -> anyhow::Result<()> {
+    async fn carry_out(&self, site: &Site, settings: &Settings) -> anyhow::Result<()> {
         if let Some(line) = &self.init.join {
             site.join(line).await?;
         }
         let authority = self.authority(site).await?;
-        let hosts = self.hosts(&authority);
-        let server = authority.sign(&self.name, &hosts).context("failed to generate certificate")?;
+        let hosts = certificate_hosts(&authority, &self.init.host);
+        let server = authority.sign(&self.name, &hosts, None).context("failed to generate certificate")?;
 
         self.write("ca.crt", PUBLIC, &authority.own.certificate)?;
         self.write("server.crt", PUBLIC, &server.certificate)?;
@@ -173,17 +181,12 @@ impl<'i> Setup<'i> {
             return Ok(());
         }
         let mode = if self.init.install { atomic_write::SERVICE_MODE } else { PUBLIC };
-        self.write(config::FILE, mode, &self.configuration(&hosts))?;
+        let text = configuration(&self.name, &self.data, &hosts, self.port_offset, self.init.install);
+        self.write(config::FILE, mode, &(text + cluster_table(settings).as_str()))?;
         // The users come last, because a failure after that would lose their passwords.
         let logins = if self.init.join.is_none() { site.close().await? } else { None };
         self.print_next_steps(hosts.first().unwrap_or(&self.name), logins.as_ref())?;
-        let needed = if logins.is_some() { "no connection options" } else { "only -u and -P" };
-        match self.save_context(logins) {
-            Ok(name) => println!("\nSaved context {name:?}, so `primer pub` and `primer sub` need {needed}."),
-            Err(error) => report::warning(
-                report::diagnose(&error).context("failed to save a context for `primer pub` and `primer sub`"),
-            ),
-        }
+        self.print_how_to_connect(logins);
         if !site.is_closed().await? {
             report::warning(
                 Diagnostic::new(
@@ -196,6 +199,24 @@ impl<'i> Setup<'i> {
             );
         }
         Ok(())
+    }
+
+    fn print_how_to_connect(&self, logins: Option<Logins>) {
+        if self.port_offset > 0 {
+            // The current context belongs to the node that has the default ports, so it stays.
+            let [mqtt, tls, http, cluster] = ports(self.port_offset);
+            println!("\nAnother node is running on this machine, so this one uses different ports:");
+            println!("  {mqtt} (MQTT), {tls} (TLS), {http} (dashboard) and {cluster} (cluster)");
+            println!("To send a command to this node, add `-p {mqtt}`.");
+            return;
+        }
+        let needed = if logins.is_some() { "no connection options" } else { "only -u and -P" };
+        match self.save_context(logins) {
+            Ok(name) => println!("\nSaved context {name:?}, so `primer pub` and `primer sub` need {needed}."),
+            Err(error) => report::warning(
+                report::diagnose(&error).context("failed to save a context for `primer pub` and `primer sub`"),
+            ),
+        }
     }
 
     fn save_context(&self, logins: Option<Logins>) -> anyhow::Result<String> {
@@ -222,48 +243,6 @@ impl<'i> Setup<'i> {
         Ok(authority)
     }
 
-    /// Returns the names and addresses for the certificate, and warns of those that it cannot have.
-    fn hosts(&self, authority: &Authority) -> Vec<String> {
-        if own_ips().is_empty() {
-            report::warning(
-                Diagnostic::new("this machine has no network address yet")
-                    .with_hint("run `primer init --renew` once it has one"),
-            );
-        }
-        let mut hosts = Vec::new();
-        for host in [self.init.host.clone(), own_hosts(), authority.shared_hosts.clone()].concat() {
-            if hosts.contains(&host) {
-                continue;
-            }
-            if authority.vouches_for(&host) {
-                hosts.push(host);
-            } else if self.init.host.contains(&host) || host.parse::<IpAddr>().is_ok() {
-                report::warning(
-                    Diagnostic::new(format!(
-                        "certificate is not valid for {host} because the CA is restricted to {}",
-                        authority.permitted.join(", ")
-                    ))
-                    .with_hint("to replace the CA, run `primer init --renew --new-ca`"),
-                );
-            }
-        }
-        hosts
-    }
-
-    fn configuration(&self, hosts: &[String]) -> String {
-        let names: Vec<String> = hosts.iter().filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect();
-        let mut text = TEMPLATE
-            .replace("{hosts}", &toml::Value::from(names).to_string())
-            .replace("{data}", &toml::Value::from(self.data.display().to_string()).to_string())
-            .replace("{name}", &toml::Value::from(self.name.as_str()).to_string());
-        if self.init.install {
-            text += &format!(
-                "\n[listeners.unix.operators]\nbind = {SERVICE_SOCKET:?}\nmode = \"0600\"\noperators = true\n"
-            );
-        }
-        text
-    }
-
     fn write(&self, name: &str, mode: u32, text: &str) -> anyhow::Result<()> {
         let path = self.directory.join(name);
         let group = self.init.install.then_some(fs::metadata(&self.directory)?.gid());
@@ -274,11 +253,7 @@ impl<'i> Setup<'i> {
     fn print_next_steps(&self, host: &str, logins: Option<&Logins>) -> anyhow::Result<()> {
         let directory = std::path::absolute(&self.directory)?;
         let sudo = if self.init.install { "sudo " } else { "" };
-        let start = match &self.init.directory {
-            _ if self.init.install => "sudo systemctl restart primer".to_owned(),
-            Some(_) => format!("primer serve -c {}", quoted(&directory.join(config::FILE))),
-            None => "primer serve".to_owned(),
-        };
+        let start = start_command(self.init.install, self.init.directory.as_ref().map(|_| &*directory));
         println!("Initialized node {:?} in {}.\n", self.name, directory.display());
         println!("Start the broker:\n  {start}\n");
         let Some(Logins { admin, device }) = logins else {
@@ -310,8 +285,110 @@ impl<'i> Setup<'i> {
     }
 }
 
+/// Checks that the system service can be set up with `--install`, and that it is not overlooked otherwise.
+pub(crate) fn check_target(install: bool, directory: Option<&Path>) -> anyhow::Result<()> {
+    if install {
+        let Service { configuration, data, .. } = Service::default();
+        let is_ready = configuration.is_dir() && data.is_dir() && rustix::process::geteuid().is_root();
+        ensure!(is_ready, "`--install` requires root privileges and the directories created by the Debian package");
+    } else if system_service::is_installed() && directory.is_none() {
+        bail!(
+            Diagnostic::new("Primer is installed as a system service on this machine")
+                .with_hint("use `--install` to set up the service, or specify a directory such as `.`")
+        );
+    }
+    Ok(())
+}
+
+/// Returns the command that starts the system service, the site in `directory`, or the one in the current directory.
+pub(crate) fn start_command(install: bool, directory: Option<&Path>) -> String {
+    match directory {
+        _ if install => "sudo systemctl restart primer".to_owned(),
+        Some(directory) => format!("primer serve -c {}", quoted(&directory.join(config::FILE))),
+        None => "primer serve".to_owned(),
+    }
+}
+
+/// Returns the text of a new site's configuration.
+pub(crate) fn configuration(name: &str, data: &Path, hosts: &[String], port_offset: u16, is_service: bool) -> String {
+    let names: Vec<String> = hosts.iter().filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect();
+    let [mqtt, tls, http, _] = ports(port_offset).map(|port| port.to_string());
+    let text = TEMPLATE
+        .replace("{mqtt_port}", &mqtt)
+        .replace("{tls_port}", &tls)
+        .replace("{http_port}", &http)
+        .replace("{hosts}", &toml::Value::from(names).to_string())
+        .replace("{data}", &toml::Value::from(data.display().to_string()).to_string())
+        .replace("{name}", &toml::Value::from(name).to_string());
+    if is_service { text + service_socket_table().as_str() } else { text }
+}
+
+/// Returns the configuration of the system service's operator socket.
+pub(crate) fn service_socket_table() -> String {
+    format!("\n[listeners.unix.operators]\nbind = {SERVICE_SOCKET:?}\nmode = \"0600\"\noperators = true\n")
+}
+
+/// Returns the cluster addresses that the node was set up with. The other nodes remember them, so they have to be in
+/// the file even if they came from the environment.
+fn cluster_table(settings: &Settings) -> String {
+    let line = |key: &str| {
+        let name = format!("cluster.{key}");
+        let value = settings.effective.get(&name).filter(|_| !is_default(settings, &name))?.to_toml()?;
+        Some(format!("{key} = {value}\n"))
+    };
+    let lines: String = ["bind", "advertise"].into_iter().filter_map(line).collect();
+    if lines.is_empty() { lines } else { format!("\n[cluster]\n{lines}") }
+}
+
+fn is_default(settings: &Settings, key: &str) -> bool {
+    settings.effective.get(key).is_none_or(|entry| entry.origin == Origin::Default)
+}
+
+/// Returns the ports for MQTT, MQTT over TLS, the dashboard and the cluster.
+fn ports(offset: u16) -> [u16; 4] {
+    [MQTT_PORT, TLS_PORT, HTTP_PORT, CLUSTER_PORT].map(|port| port + offset)
+}
+
+/// Returns 0 unless another node on this machine has the cluster port, and otherwise the first offset with free ports.
+fn free_port_offset() -> u16 {
+    let is_free = |port: u16| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok();
+    if is_free(CLUSTER_PORT) {
+        return 0;
+    }
+    // If there is none, the join fails and names the port that is in use.
+    (1..PORT_OFFSETS).find(|offset| ports(*offset).into_iter().all(is_free)).unwrap_or(0)
+}
+
+/// Returns the names and addresses for this machine's certificate, and warns about those that the CA does not cover.
+pub(crate) fn certificate_hosts(authority: &Authority, requested: &[String]) -> Vec<String> {
+    if own_ips().is_empty() {
+        report::warning(
+            Diagnostic::new("this machine has no network address yet")
+                .with_hint("run `primer init --renew` once it has one"),
+        );
+    }
+    let mut hosts = Vec::new();
+    for host in [requested, &own_hosts(), &authority.shared_hosts].concat() {
+        if hosts.contains(&host) {
+            continue;
+        }
+        if authority.vouches_for(&host) {
+            hosts.push(host);
+        } else if requested.contains(&host) || host.parse::<IpAddr>().is_ok() {
+            report::warning(
+                Diagnostic::new(format!(
+                    "certificate is not valid for {host} because the CA is restricted to {}",
+                    authority.permitted.join(", ")
+                ))
+                .with_hint("to replace the CA, run `primer init --renew --new-ca`"),
+            );
+        }
+    }
+    hosts
+}
+
 /// Returns the addresses and the names of this machine.
-fn own_hosts() -> Vec<String> {
+pub(crate) fn own_hosts() -> Vec<String> {
     let names = host(&host_name()).into_iter().flat_map(|name| [format!("{name}.local"), name]);
     own_ips()
         .iter()

@@ -19,13 +19,10 @@ use primer_broker::{
     },
 };
 use primer_diagnostic::Diagnostic;
+use primer_dump::{AUTHORITY_KEY, AUTHORITY_TABLE};
 use tokio::time::{Instant, sleep};
 
 use super::certificates::Authority;
-
-/// Shared table with the authority. Like all tables with this prefix, it is only in backups with secrets.
-const AUTHORITY_TABLE: &str = "$cluster-authority";
-const AUTHORITY_KEY: &str = "authority";
 
 /// Time for the tables of a cluster to arrive over a slow link.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(300);

@@ -44,14 +44,7 @@ use self::{
     options::Process,
     reload::{InEffect, Running},
 };
-use crate::{
-    config, features,
-    site::{
-        Site,
-        plan::{self, Plan},
-    },
-    systemd,
-};
+use crate::{config, config_files, features, report, site::{Site, plan::{self, Plan}}, systemd};
 
 /// Time for a stop beyond the drain timeout, to close the store and write the last messages.
 const STOP_ROOM: Duration = Duration::from_secs(10);
@@ -190,7 +183,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
     let broker =
         Broker::start_bridging(options, guard.clone(), guard.clone(), prepare).context("failed to start broker")?;
     let services = parts.context("failed to start broker")?;
-    let _backups = Backups::start(broker.console(), primer_bridge::entry_without_secrets);
+    let _backups = start_backups(&broker, flags.clone());
     startup_log::tell(settings, &guard, &broker, begun);
     #[cfg(feature = "http")]
     let services = match http::start(&broker, &guard, settings) {
@@ -221,6 +214,11 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
     watchdog.abort();
     tracing::info!(force_closed_connections = cut, "broker stopped");
     removed.map_err(anyhow::Error::new)
+}
+
+fn start_backups(broker: &Broker, flags: Flags) -> Backups {
+    let read_configuration = move || config_files::snapshot(&flags).map_err(|error| report::diagnose(&error));
+    Backups::start(broker.console(), primer_bridge::entry_without_secrets, read_configuration)
 }
 
 /// Stops the broker. Returns the number of connections that were cut.

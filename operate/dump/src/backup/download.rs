@@ -12,7 +12,7 @@ use super::{
     limits::{KEEP_INTERVAL, NODE_RETRY_PAUSE, NODE_TIMEOUT, PAUSE_ATTEMPTS},
     part::{PartCall, Parts, Reply, Step},
 };
-use crate::format::PartHeader;
+use crate::{Configuration, format::PartHeader};
 
 /// Backup that is being read. Dropping the value frees the images of all nodes.
 #[derive(Debug)]
@@ -20,6 +20,8 @@ pub(super) struct Download {
     parts: Arc<Parts>,
     backup: String,
     with_secrets: bool,
+    /// Configuration of the local node.
+    configuration: Option<Configuration>,
     /// Name of each node with an image, and the size of its store. The local node is the first.
     nodes: Vec<(String, u64)>,
     missing: Vec<String>,
@@ -32,12 +34,17 @@ pub(super) struct Download {
 }
 
 impl Download {
-    pub(super) async fn start(parts: &Arc<Parts>, with_secrets: bool) -> Result<(Self, Started), CommandError> {
+    pub(super) async fn start(
+        parts: &Arc<Parts>,
+        with_secrets: bool,
+        configuration: Result<Configuration, Diagnostic>,
+    ) -> Result<(Self, Started), CommandError> {
         for _ in 0..PAUSE_ATTEMPTS {
             let mut download = Self {
                 parts: Arc::clone(parts),
                 backup: format!("{:016x}", primer::internal::system::random()),
                 with_secrets,
+                configuration: None,
                 nodes: Vec::new(),
                 missing: Vec::new(),
                 present: 0,
@@ -48,7 +55,17 @@ impl Download {
             download.take_images().await?;
             if download.resume().await {
                 let nodes = download.nodes.iter().map(|(name, _)| name.clone()).collect();
-                let started = Started { backup: download.backup.clone(), nodes, missing: download.missing.clone() };
+                let configuration_error = configuration.as_ref().err().filter(|_| with_secrets).cloned();
+                let has_local_part = download.nodes.iter().any(|(name, _)| *name == parts.console.node_name());
+                download.configuration = configuration.ok().filter(|_| has_local_part);
+                let included = download.configuration.as_ref().filter(|_| with_secrets);
+                let started = Started {
+                    backup: download.backup.clone(),
+                    nodes,
+                    missing: download.missing.clone(),
+                    configuration: included.and_then(|configuration| configuration.file.clone()),
+                    configuration_error,
+                };
                 return Ok((download, started));
             }
         }
@@ -130,7 +147,10 @@ impl Download {
             of: self.nodes.len(),
             missing: self.missing.clone(),
         });
-        let call = self.call(Step::Read { offset: self.offset, with_secrets: self.with_secrets, header });
+        let is_first_chunk = self.present == 0 && self.offset == 0;
+        let configuration = self.configuration.as_ref().filter(|_| is_first_chunk).cloned().map(Box::new);
+        let call =
+            self.call(Step::Read { offset: self.offset, with_secrets: self.with_secrets, header, configuration });
         let reply = if node == self.parts.console.node_name() {
             Arc::clone(&self.parts).carry_out(call).await?
         } else {

@@ -9,18 +9,20 @@ mod limits;
 mod part;
 mod slots;
 
-use std::sync::Arc;
+use std::{fmt, path::PathBuf, sync::Arc};
 
 use primer::internal::frontend::{CommandError, Router};
 use primer_broker::admin::console::Console;
+use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
 
 use self::{
     download::Download,
     part::{PartCall, Parts},
     slots::Slots,
 };
-use super::{Redact, format::Base64};
+use super::{Configuration, Redact, format::Base64};
 
 primer::internal::commands! {
     handler HANDLER;
@@ -35,9 +37,9 @@ const HANDLER: &str = "backup";
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StartBackup {
-    /// True to include the identity of the node, the secret of its cluster, and the passwords of bridges.
+    /// Omits the site's CA, the configuration files and the passwords of bridges.
     #[serde(default)]
-    pub with_secrets: bool,
+    pub without_secrets: bool,
 }
 
 /// Backup that can be read.
@@ -49,6 +51,10 @@ pub struct Started {
     pub nodes: Vec<String>,
     /// Nodes that do not answer, have no data directory, or are of a version without backups.
     pub missing: Vec<String>,
+    /// Main configuration file, if the backup includes it.
+    pub configuration: Option<PathBuf>,
+    /// Why the configuration could not be read. The backup then contains only the data.
+    pub configuration_error: Option<Diagnostic>,
 }
 
 /// Reads the next bytes of a backup.
@@ -96,20 +102,32 @@ pub struct Backups {
     _service: Arc<Service>,
 }
 
-#[derive(Debug)]
 struct Service {
     parts: Arc<Parts>,
     downloads: Slots<tokio::sync::Mutex<Download>>,
+    read_configuration: Box<dyn Fn() -> Result<Configuration, Diagnostic> + Send + Sync>,
+}
+
+impl fmt::Debug for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Service").field("parts", &self.parts).finish_non_exhaustive()
+    }
 }
 
 impl Backups {
     /// Registers the commands, and answers the other nodes. `redact` removes the secrets from a table's value.
+    /// `read_configuration` is called once for each backup, and may block.
     #[must_use]
-    pub fn start(console: Console, redact: Redact) -> Self {
+    pub fn start(
+        console: Console,
+        redact: Redact,
+        read_configuration: impl Fn() -> Result<Configuration, Diagnostic> + Send + Sync + 'static,
+    ) -> Self {
         let node = console.node().clone();
         let parts = Arc::new(Parts::new(console, redact));
         node.backend().channels().serve_call::<PartCall>(&parts);
-        let service = Arc::new(Service { parts, downloads: Slots::default() });
+        let service =
+            Arc::new(Service { parts, downloads: Slots::default(), read_configuration: Box::new(read_configuration) });
         let weak = Arc::downgrade(&service);
         let router = Router::new(move || weak.upgrade()).on(start).on(read).on(end);
         node.backend().set_commands(HANDLER, Arc::new(router));
@@ -118,7 +136,10 @@ impl Backups {
 }
 
 async fn start(service: Arc<Service>, request: StartBackup) -> Result<Started, CommandError> {
-    let (download, started) = Download::start(&service.parts, request.with_secrets).await?;
+    let reader = Arc::clone(&service);
+    let configuration = spawn_blocking(move || (reader.read_configuration)()).await;
+    let configuration = configuration.unwrap_or_else(|error| Err(error.to_string().into()));
+    let (download, started) = Download::start(&service.parts, !request.without_secrets, configuration).await?;
     service.downloads.insert(&started.backup, download.into()).map_err(CommandError::unavailable)?;
     Ok(started)
 }

@@ -25,7 +25,7 @@ use super::{
     slots::Slots,
 };
 use crate::{
-    DumpError, Packed, Redact, Secrets,
+    Configuration, DumpError, Packed, Redact, Secrets,
     dump::{self, Terms},
     format::{Base64, PartHeader},
 };
@@ -53,6 +53,9 @@ pub(super) enum Step {
         offset: u64,
         with_secrets: bool,
         header: Option<PartHeader>,
+        /// Only passed to the local node.
+        #[serde(skip)]
+        configuration: Option<Box<Configuration>>,
     },
     /// Keeps the image for another while.
     Keep,
@@ -121,10 +124,11 @@ impl Parts {
             Step::TakeImage { nodes } if !nodes.contains(&self.console.node_name()) => Ok(Reply::NoImage),
             Step::TakeImage { .. } => in_time(self.take_image(&backup)).await?,
             Step::Resume => Ok(if self.running.get(&backup)?.handle.resume() { Reply::Done } else { Reply::Late }),
-            Step::Read { offset, with_secrets, header } => {
+            Step::Read { offset, with_secrets, header, configuration } => {
                 let part = self.running.get(&backup)?;
                 let secrets = if with_secrets { Secrets::Included } else { Secrets::LeftOut(self.redact) };
-                let terms = Terms { program: env!("CARGO_PKG_VERSION"), time: part.time, secrets, part: header };
+                let terms =
+                    Terms { program: env!("CARGO_PKG_VERSION"), time: part.time, secrets, part: header, configuration };
                 part.read(offset, terms).await.map(Reply::Chunk)
             }
             Step::Keep => self.running.get(&backup).map(|_| Reply::Done),

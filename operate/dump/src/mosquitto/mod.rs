@@ -20,7 +20,7 @@ use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};
 pub use self::file::DatabaseError;
 use self::file::{Database, Delivery, Phase};
 use super::{
-    dump::Writer,
+    dump::{Secrets, Terms, Writer},
     format::{Base64, Destination, Message, Session},
     queue_lines::{Queue, QueuePlace, Sent, Text},
 };
@@ -74,7 +74,7 @@ pub fn convert_mosquitto<'b>(
     let mut dump = Vec::new();
     let mut unseen = |_: &super::Progress| {};
     let mut writer = Writer::new(&mut dump, &mut unseen);
-    writer.begin(program, now, 0, None);
+    writer.begin(Terms { program, time: now, secrets: Secrets::Included, part: None, configuration: None }, 0);
 
     let now_unix_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let mut destinations = BTreeMap::<Turn, Vec<Destination>>::new();

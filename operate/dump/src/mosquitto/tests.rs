@@ -36,8 +36,13 @@ fn import(more: &[Vec<u8>]) -> Converted {
     let converted = convert_mosquitto(&file, |_, _| None, "test", SystemTime::now()).unwrap();
     let directory = primer_scratch::ScratchDir::new("mosquitto");
     let store = primer_broker::storage::Options::default();
-    let restore =
-        crate::Restore { directory: directory.join("d"), store, merge: false, holds: false, redact: |_, _, _| None };
+    let restore = crate::Restore {
+        directory: directory.join("d"),
+        store,
+        existing: crate::ExistingData::Refuse,
+        holds: false,
+        redact: |_, _, _| None,
+    };
     let dump = crate::Source::Stream(Box::new(std::io::Cursor::new(converted.dump.clone())));
     crate::restore(restore, dump, &mut |_| {}).unwrap();
     converted

@@ -33,13 +33,14 @@ pub(super) fn add(all: &mut Routes) {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct BackupOptions {
-    /// Whether to include the node identity, the cluster secret and bridge passwords.
-    with_secrets: Option<bool>,
+    /// Omit the site's CA, the configuration files and bridge passwords.
+    without_secrets: Option<bool>,
 }
 
 /// Downloads a backup of all nodes for use with `primer restore`.
 ///
-/// The `x-missing-nodes` header lists any nodes that are not included.
+/// By default, it includes the site's CA and this node's configuration files, including their private keys and
+/// passwords. The `x-missing-nodes` header lists any nodes that are not included.
 #[utoipa::path(
     get, path = "/api/v5/backup", params(BackupOptions),
     responses((status = 200, body = String, content_type = "application/gzip"))
@@ -49,15 +50,16 @@ async fn download_backup(
     caller: Extension<Caller>,
     Query(options): Query<BackupOptions>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let with_secrets = options.with_secrets.unwrap_or(false);
-    let Json(started) = app.call(StartBackup { with_secrets }).await?;
+    let without_secrets = options.without_secrets.unwrap_or(false);
+    let Json(started) = app.call(StartBackup { without_secrets }).await?;
     let download = Download { app: Arc::clone(&app), backup: started.backup };
     // The guard audits no GET, and this one hands out all messages.
-    app.console.note_change(&caller.actor, if with_secrets { "GET /backup with secrets" } else { "GET /backup" });
+    let kind = if without_secrets { "without" } else { "with" };
+    app.console.note_change(&caller.actor, &format!("GET /backup {kind} secrets"));
     app.console.save_audit().await;
     let time = jiff::Timestamp::now().strftime("%Y-%m-%d-%H%M%S");
-    let lack = if started.missing.is_empty() { "" } else { "-incomplete" };
-    let disposition = format!("attachment; filename=\"primer-{time}{lack}.jsonl.gz\"");
+    let lack = if started.missing.is_empty() && started.configuration_error.is_none() { "" } else { "-incomplete" };
+    let disposition = format!("attachment; filename=\"primer-{time}-{kind}-secrets{lack}.jsonl.gz\"");
     let headers = [(CONTENT_TYPE, "application/gzip".to_owned()), (CONTENT_DISPOSITION, disposition)];
     let chunks = futures_util::stream::try_unfold(Some(download), Download::next_chunk);
     Ok((headers, missing_header(&started.missing), Body::from_stream(chunks)))

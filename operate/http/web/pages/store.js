@@ -84,10 +84,16 @@ const byFlow = (frames, rate) => html`
     ['Per day', (one) => bytes(one.rate * 86_400), 'right'],
   ], { empty: 'No messages written to disk yet' })}`;
 
-function downloadBackup() {
-  Object.assign(document.createElement('a'), { href: url('/backup'), download: '' }).click();
-  return 'Download started. To restore the backup, use `primer restore`.';
+function downloadBackup(query, notice) {
+  Object.assign(document.createElement('a'), { href: url('/backup', query), download: '' }).click();
+  return `Download started. ${notice}`;
 }
+
+const downloadWithSecrets = () => downloadBackup({},
+  'Keep the file private, because it contains keys and passwords. To rebuild the site, use `primer restore`.');
+
+const downloadWithoutSecrets = () => downloadBackup({ without_secrets: true },
+  'The file has no CA or configuration, so devices will need a new ca.crt if you restore it.');
 
 export function Store() {
   const { alarms, nodes } = frame();
@@ -102,9 +108,10 @@ export function Store() {
   const budget = now.daily_budget_bytes > 0 && ` (budget ${bytes(now.daily_budget_bytes)})`;
   const title = `${bytes(now.written_today_bytes)} written today${budget || ''}`;
   const isFilling = now.full_in_ms !== null && now.full_in_ms < FORECAST_MAX_MS;
-  const backup = action('administrator', 'Download backup', downloadBackup);
+  const backup = action('administrator', 'Download backup', downloadWithSecrets);
+  const redacted = action('administrator', 'Download without secrets', downloadWithoutSecrets);
   return html`
-    ${heading(title, nodes.length > 1 && `Total for ${nodes.length} nodes`, backup)}
+    ${heading(title, nodes.length > 1 && `Total for ${nodes.length} nodes`, backup, redacted)}
     ${alarmList(alarms.filter(({ name }) => name === 'store' || name === 'disk'), true)}
     ${budget && rate * 86_400 > now.daily_budget_bytes && html`
       <p class="notice warning">

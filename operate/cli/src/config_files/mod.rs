@@ -1,6 +1,8 @@
 //! Checks of the files named by a configuration. The files are read as the broker reads them, so a configuration that
 //! passes `primer config check` can be served.
 
+mod snapshot;
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -20,6 +22,7 @@ use primer_config::Settings;
 use primer_diagnostic::{Diagnostic, with_inline_hint};
 use rustix::fs::{Access, access};
 
+pub(crate) use self::snapshot::{normalize, relative_to, snapshot};
 use crate::{bridge, report, serve};
 
 /// Returns all faults, each as a line.
