@@ -32,7 +32,7 @@ use std::{
 
 pub use self::{
     effective::{Effective, Entry},
-    layers::{Flags, ip_address},
+    layers::{Flags, ip_address, is_service_link},
     problem::{Faults, Origin, Problem},
     queues::QueueRule,
     settings::{Access, Difference, Log, RuleLimits, Settings, devices::Devices, disk_bytes, http::Http, load},

@@ -264,6 +264,37 @@ fn port_and_bind_are_about_the_default_listener_alone() {
     assert_eq!(binds(&settings), ["tcp:default 0.0.0.0:8", "tcp:default [::1]:8"]);
 }
 
+/// Regression: a Kubernetes Service named `primer` prevented startup.
+#[test]
+fn service_links_are_ignored() {
+    let defaults = binds(&FakeMachine::default().load(&Flags::default()).unwrap());
+    for service in ["PRIMER", "PRIMER_MQTT", "PRIMER_HTTP", "PRIMER_CLUSTER", "PRIMER_DATA", "PRIMER__BLUE"] {
+        let links = [
+            ("SERVICE_HOST", "10.96.0.10"),
+            ("SERVICE_PORT", "8883"),
+            ("SERVICE_PORT_MQTTS", "8883"),
+            ("PORT", "tcp://10.96.0.10:8883"),
+            ("PORT_8883_TCP", "tcp://10.96.0.10:8883"),
+            ("PORT_8883_TCP_PROTO", "tcp"),
+            ("PORT_8883_TCP_PORT", "8883"),
+            ("PORT_8883_TCP_ADDR", "10.96.0.10"),
+        ];
+        let machine = links.iter().fold(FakeMachine::default(), |machine, (name, value)| {
+            machine.variable(&format!("{service}_{name}"), value)
+        });
+        assert_eq!(binds(&machine.load(&Flags::default()).unwrap()), defaults, "{service}");
+    }
+}
+
+#[test]
+fn port_variable_applies_next_to_service_links() {
+    let machine = FakeMachine::default()
+        .variable("PRIMER_SERVICE_HOST", "10.96.0.10")
+        .variable("PRIMER_PORT", "9")
+        .variable("PRIMER_BIND", "0.0.0.0");
+    assert_eq!(binds(&machine.load(&Flags::default()).unwrap()), ["tcp:default 0.0.0.0:9"]);
+}
+
 #[test]
 fn variables_reach_everything_and_a_slip_is_refused() {
     let machine = FakeMachine::default()
@@ -305,7 +336,7 @@ fn variables_reach_everything_and_a_slip_is_refused() {
         ("PRIMER_MQTT__MAX_QOS_FILE", "pw", "unknown environment variable"),
         ("PRIMER_USER_FILE", "none", "PRIMER_USER_FILE: failed to read none"),
         ("PRIMER_USER", "secret", "PRIMER_USER: access.users: must be a list of \"NAME:PASSWORD\" strings"),
-        ("PRIMER_PORT", "tcp://10.0.0.1:1883", "enableServiceLinks"),
+        ("PRIMER_PORT", "tcp://10.0.0.1:1883", ""),
         ("PRIMER_PORT", "70000", "PRIMER_PORT: must be a port number from 0 to 65535, got \"70000\""),
         ("PRIMER_BIND", "example.org", "PRIMER_BIND: must be an IP address"),
         ("PRIMER_CONFIG", "none.toml", "PRIMER_CONFIG: failed to read none.toml"),

@@ -9,14 +9,14 @@ use std::{
 use super::{Setting, Shortcuts, setting, text_of, unknown_names};
 use crate::{
     Machine,
-    problem::{Origin, Problems, did_you_mean, hinted},
+    problem::{Origin, Problems, did_you_mean},
     schema::{self, Given, Key, VARIABLE_PREFIX, named_keys, variable_of},
 };
 
 /// Suffix of variables whose value is the path of a file with the secret.
 const FILE_SUFFIX: &str = "_FILE";
 
-/// Reads all variables of the broker. Empty variables are ignored.
+/// Reads all variables of the broker. Empty variables and [service links](is_service_link) are ignored.
 pub(super) fn read(
     variables: &BTreeMap<String, String>,
     machine: &dyn Machine,
@@ -26,6 +26,9 @@ pub(super) fn read(
     let mut long = Vec::new();
     let mut shortcuts = Shortcuts::default();
     for (name, text) in variables.iter().filter(|(name, text)| name.starts_with(VARIABLE_PREFIX) && !text.is_empty()) {
+        if is_service_link(name, |name| variables.get(name).cloned()) {
+            continue;
+        }
         let origin = Origin::Variable(name.clone());
         if shortcut(name, text, &origin, &mut shortcuts, problems) {
             continue;
@@ -64,6 +67,20 @@ pub(super) fn read(
     (short, shortcuts)
 }
 
+/// Returns true for a variable that Kubernetes sets to describe a Service, such as `PRIMER_PORT=tcp://10.96.0.10:1883`
+/// for a Service named `primer`. `value_of` looks up a variable in the environment.
+pub fn is_service_link(name: &str, value_of: impl Fn(&str) -> Option<String>) -> bool {
+    // A pod can override `PRIMER_PORT` with a real setting, so for this name the value decides.
+    let is_url = |value: String| ["tcp://", "udp://", "sctp://"].iter().any(|scheme| value.starts_with(scheme));
+    if name.ends_with("_PORT") && value_of(name).is_some_and(is_url) {
+        return true;
+    }
+    let is_service = |service: &str| value_of(&format!("{service}_SERVICE_HOST")).is_some();
+    ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"]
+        .iter()
+        .any(|marker| name.match_indices(marker).any(|(end, _)| name.get(..end).is_some_and(is_service)))
+}
+
 /// Returns the key that a variable sets.
 fn find(name: &str) -> Option<(String, &'static Key)> {
     if let Some(found) = named_keys().find(|(_, key)| key.variable == Some(name)) {
@@ -81,15 +98,6 @@ fn shortcut(name: &str, text: &str, origin: &Origin, shortcuts: &mut Shortcuts, 
         "PRIMER_QUEUES" => shortcuts.queues = Some((PathBuf::from(text), origin.clone())),
         "PRIMER_PORT" => match text.parse() {
             Ok(port) => shortcuts.port = Some((port, origin.clone())),
-            Err(_) if text.starts_with("tcp://") => problems.fault(
-                origin,
-                "",
-                hinted(
-                    format!("must be a port number, got {text:?}"),
-                    "Kubernetes sets this variable for a service named \"primer\"; set `enableServiceLinks: false` \
-                     in the pod spec, or rename the service",
-                ),
-            ),
             Err(_) => problems.fault(origin, "", format!("must be a port number from 0 to 65535, got {text:?}")),
         },
         "PRIMER_BIND" => match text.split(',').map(|text| ip_address(text.trim())).collect() {

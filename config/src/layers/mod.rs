@@ -27,7 +27,7 @@ use crate::{
     site::Defined,
 };
 
-pub use self::environment::ip_address;
+pub use self::environment::{ip_address, is_service_link};
 
 /// Options of the command line.
 #[derive(Debug, Clone, Default)]

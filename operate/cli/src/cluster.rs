@@ -34,6 +34,8 @@ pub(crate) enum Cluster {
     Status(Only),
     /// Join the running broker to an existing cluster.
     Join(Join),
+    /// Connect to a member at its new address, if the nodes cannot find each other. Both nodes keep their data.
+    Reconnect(Reconnect),
     /// Rotate the cluster secret without downtime.
     Rotate(Only),
     /// Drain this node, remove it from the cluster and stop it.
@@ -105,6 +107,15 @@ pub(crate) struct Join {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
+pub(crate) struct Reconnect {
+    /// Current hostname or IP address of another node, with its cluster port if that is not 7883.
+    address: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
 pub(crate) struct Forget {
     /// Node name or ID.
     node: String,
@@ -131,14 +142,7 @@ pub(crate) struct Ready {
 pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
     let mut is_in_trouble = false;
     match cluster {
-        Cluster::Create(Create { offline: true, target, .. }) => {
-            let secret = Secret::generate()
-                .map_err(|_| anyhow::anyhow!("failed to get random bytes from the operating system"))?;
-            let secret = secret.reveal();
-            control::print(&target, &json!({"secret": secret}), |_| {
-                format!("[cluster]\nsecret = {secret:?}\nseeds = [\"HOST-OF-ANOTHER-NODE\"]\n")
-            })
-        }
+        Cluster::Create(Create { offline: true, target, .. }) => print_new_secret(&target),
         Cluster::Create(Create { ttl, target, .. }) => {
             show(&target, &cluster::Create { ttl_ms: ttl.map(units::millis) }, created)
         }
@@ -173,6 +177,9 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
                 "joining the cluster; run `primer cluster status` to see its nodes\n".to_owned()
             })
         }
+        Cluster::Reconnect(Reconnect { address, target }) => {
+            show(&target, &cluster::Reconnect { address }, |node| format!("connected to node {:?}\n", node.name))
+        }
         Cluster::Rotate(Only { target }) => show(&target, &cluster::Rotate {}, rotated),
         Cluster::Leave(Only { target }) => {
             if !target.json {
@@ -198,6 +205,15 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
         }
     }?;
     Ok(control::exit_code(is_in_trouble))
+}
+
+fn print_new_secret(target: &Target) -> anyhow::Result<()> {
+    let secret =
+        Secret::generate().map_err(|_| anyhow::anyhow!("failed to get random bytes from the operating system"))?;
+    let secret = secret.reveal();
+    control::print(target, &json!({"secret": secret}), |_| {
+        format!("[cluster]\nsecret = {secret:?}\nseeds = [\"HOST-OF-ANOTHER-NODE\"]\n")
+    })
 }
 
 fn created(Invited { join, ttl_ms, is_kept }: &Invited) -> String {

@@ -164,6 +164,10 @@ pub const DIAL_FACTOR: Backoff<u64> = Backoff { first: 1, max: 8 };
 /// Time after such a connection in which the configured address of the node is not dialled: beyond the longest pause.
 pub const SEED_PAUSE_MS: u64 = REDIAL_MS * DIAL_FACTOR.max + REDIAL_MS;
 
+/// Time after which a node that is one of its own seeds may start a cluster without the other seeds. It allows for
+/// three connection attempts that time out.
+pub const SEED_WAIT_MS: u64 = 10_000;
+
 /// Interval at which a node compares its feed with that of one other node, in milliseconds.
 pub const EXCHANGE_MS: u64 = 10_000;
 

@@ -1,6 +1,7 @@
 //! Clusters of brokers: clients at different nodes behave as if there were one broker.
 
 mod accounts;
+mod addresses;
 mod backlogs;
 mod backup;
 mod bridges;

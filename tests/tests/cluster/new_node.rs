@@ -1,5 +1,10 @@
 //! A node that has never reached its cluster, and so does not know whether the cluster requires a login.
 
+use std::{
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
 use primer_harness::{
     Broker, Client, Launch,
     port::free_port,
@@ -71,6 +76,25 @@ fn only_the_operator_gets_in_with_or_without_a_disk() {
         against(&node, "queue ls -h 127.0.0.1").failed(1, &["has not received the cluster's users"]);
         against(&node, "cluster status").printed(0, &["new"]);
     }
+}
+
+/// A seed that requires a login stops waiting for the other seeds after 10 seconds. An open one must keep waiting.
+#[test]
+#[ignore = "slow"]
+fn lone_seed_starts_cluster_only_if_login_is_required() {
+    let lone_seed = || {
+        let port = free_port();
+        node("seed", port).args(&["--join", &format!("{SECRET}@127.0.0.1:{port},127.0.0.1:1")])
+    };
+    let open = lone_seed().start();
+    let joiner = joining(1).args(&["--user", "app:secret"]).start();
+    let closed = lone_seed().args(&["--user", "app:secret"]).start();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while refusal(&closed) == Some(SERVER_UNAVAILABLE) && Instant::now() < deadline {
+        sleep(Duration::from_millis(200));
+    }
+    assert!(log_in(&closed, "app", "secret").is_ok());
+    assert_eq!([refusal(&open), refusal(&joiner)], [Some(SERVER_UNAVAILABLE); 2]);
 }
 
 /// Regression: two new nodes that reached only each other took themselves for an open cluster.

@@ -317,6 +317,13 @@ impl Guard {
         self.now().allows_anonymous(None, None)
     }
 
+    /// Returns true if anonymous clients are rejected, also by the listeners that have access files of their own.
+    pub(crate) fn rejects_anonymous_everywhere(&self) -> bool {
+        let present = self.now();
+        let mut realms = present.options.realms.keys().map(|listener| Some(listener.as_str())).chain([None]);
+        realms.all(|listener| !present.allows_anonymous(listener, None))
+    }
+
     /// Returns true if there is a user or an authority, or if clients need no name.
     pub(crate) fn has_logins(&self) -> bool {
         let Present { options, general, realms, .. } = &*self.now();

@@ -2,6 +2,7 @@
 //!
 //! The wait ends when the node has the same accounts as a node that does not wait. If all nodes are new, it ends when
 //! each has reached all its seeds: until then, the one that is missing may be the one that requires a login.
+//! A seed whose own configuration requires a login waits only for a limited time, so that it can start a cluster alone.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -73,7 +74,7 @@ pub(crate) fn start(hub: &Arc<Hub>) {
     hub.access.lacks_accounts.store(true, Ordering::Release);
     let hub = Arc::clone(hub);
     primer::internal::system::spawn(async move {
-        while !have_arrived(&hub.plane, &cluster).await {
+        while !have_arrived(&hub, &cluster).await {
             if hub.shutdown.is_stopping() {
                 return;
             }
@@ -105,9 +106,23 @@ pub(crate) async fn has_accounts(hub: &Arc<Hub>) -> bool {
     true
 }
 
-async fn have_arrived(plane: &Plane, cluster: &Cluster) -> bool {
+/// Returns true once the node expects no further seeds to answer.
+fn has_finished_search(hub: &Hub, cluster: &Cluster) -> bool {
+    cluster.has_met_all() || cluster.has_waited_for_seeds() && requires_login(hub)
+}
+
+fn requires_login(hub: &Hub) -> bool {
+    let options = hub.settings.options();
+    hub.access.authenticator.guard().is_some_and(|guard| {
+        options.listeners.iter().all(|listener| listener.allow_anonymous != Some(true))
+            && guard.rejects_anonymous_everywhere()
+    })
+}
+
+async fn have_arrived(hub: &Hub, cluster: &Cluster) -> bool {
+    let plane = &hub.plane;
     // Asked before the call, so that the rows with bans and devices are in their tables after it.
-    let has_met_all = cluster.has_met_all();
+    let has_met_all = has_finished_search(hub, cluster);
     if cluster.has_ended() || !(has_met_all || cluster.has_rows_of_a_peer()) {
         return false;
     }
@@ -122,7 +137,8 @@ fn knowledge(hub: &Hub) -> Knowledge {
     if !is_waiting(&hub.plane, &hub.access) {
         return accounts(&hub.plane);
     }
-    if hub.plane.node.cluster().is_some_and(Cluster::has_met_all) { Knowledge::MetAll } else { Knowledge::Nothing }
+    let has_met_all = hub.plane.node.cluster().is_some_and(|cluster| has_finished_search(hub, cluster));
+    if has_met_all { Knowledge::MetAll } else { Knowledge::Nothing }
 }
 
 fn accounts(plane: &Plane) -> Knowledge {

@@ -18,8 +18,8 @@ use crate::{
     cluster::{Invitation, Secret, calls, heal_reports, leaving},
     commands::cluster::{
         BlockedLink, Create, Drain, Forget, Forgotten, GetSecret, GetStatus, Heals, Invited, Join, Joined, Leave, Left,
-        ListHeals, Member, Members, Promote, Readiness, Readmit, Readmitted, Ready, Resume, Rotate, Rotated,
-        StaticSecret, Uncopied,
+        ListHeals, Member, Members, Promote, Readiness, Readmit, Readmitted, Ready, Reconnect, Reconnected, Resume,
+        Rotate, Rotated, StaticSecret, Uncopied,
     },
     limits::{INVITATION_TTL_MS, INVITATION_TTL_MS_MAX},
     restore_hold,
@@ -66,6 +66,7 @@ pub(crate) fn router(hub: Weak<Hub>) -> Router<Arc<Hub>> {
         .on(create)
         .on(secret)
         .on(join)
+        .on(reconnect)
         .on(rotate)
         .on(leave)
         .on(forget)
@@ -218,6 +219,14 @@ async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
     restore_hold::release_all(&hub.plane.node).context("failed to resume after restore")?;
     stored(&hub.plane.node).await?;
     Ok(Joined { seeds: invitation.seeds })
+}
+
+async fn reconnect(hub: Arc<Hub>, Reconnect { address }: Reconnect) -> Result<Reconnected, CommandError> {
+    if !tls::is_host(&address) {
+        // The value is not shown, because it may be SECRET@HOST.
+        return Err(CommandError::invalid("address must be HOST or HOST:PORT, without a secret"));
+    }
+    Ok(Reconnected { name: cluster(&hub.plane)?.reconnect(&address).await? })
 }
 
 async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {

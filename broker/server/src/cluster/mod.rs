@@ -246,7 +246,8 @@ pub(crate) async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<()
 async fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<(Invitation, TlsTransport), Diagnostic> {
     if hub.plane.node.cluster().is_some() {
         return Err(Diagnostic::new("broker is already a member of a cluster").with_hint(
-            "run `primer cluster leave` first; unless this is the only node, restart it with an empty data directory",
+            "if the nodes' addresses have changed, run `primer cluster reconnect HOST`; to join another cluster, run \
+             `primer cluster leave` and, unless this is the only node, restart it with an empty data directory",
         ));
     }
     let invitation = tls::redeem(&hub.plane.node, invitation).await?;

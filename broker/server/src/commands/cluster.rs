@@ -14,6 +14,7 @@ primer::internal::commands! {
     Changes "create": Create => Invited;
     Changes "secret": GetSecret => StaticSecret;
     Changes "join": Join => Joined;
+    Changes "reconnect": Reconnect => Reconnected;
     Changes "rotate": Rotate => Rotated;
     Changes "leave": Leave => Left;
     Changes "forget": Forget => Forgotten;
@@ -32,6 +33,8 @@ primer::internal::requests! {
     Create { ttl_ms: Option<u64> }
     /// Returns the permanent cluster secret. Like a change, this requires write permission and is audited.
     GetSecret {}
+    /// Connects this node to a member at its new `address`, which is `HOST` or `HOST:PORT`.
+    Reconnect { address: String }
     /// Rotates the cluster secret on all nodes.
     Rotate {}
     /// Drains this node, removes it from the cluster, and stops it.
@@ -173,6 +176,13 @@ pub struct Joined {
 pub struct Rotated {
     /// Nodes that accept the old secret until they reach another member.
     pub absent: Vec<String>,
+}
+
+/// Member that answered at a new address.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Reconnected {
+    /// Node name, or the ID if the name is not known yet.
+    pub name: String,
 }
 
 /// State of a broker that has left.

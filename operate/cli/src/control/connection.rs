@@ -14,7 +14,7 @@ pub(crate) struct Connection {
     #[arg(short = 'h', long, env = "PRIMER_HOST", value_parser = host, help_heading = "Broker")]
     pub(crate) host: Option<String>,
     /// Broker port [default: 1883, or 8883 with TLS].
-    #[arg(short, long, env = "PRIMER_PORT", help_heading = "Broker")]
+    #[arg(short, long, env = port_variable(), help_heading = "Broker")]
     pub(crate) port: Option<u16>,
     /// Connect to this Unix socket instead of a host and port.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["host", "port"], help_heading = "Broker")]
@@ -127,6 +127,11 @@ impl Connection {
         let tls = Tls { cafile, capath, os_certs: tls_use_os_certs, cert, key: cert_key, insecure, ..Tls::default() };
         Server { host, port, unix, tls, ..Server::default() }
     }
+}
+
+/// Returns the name of the variable for `--port`, unless Kubernetes has used it to describe a Service.
+fn port_variable() -> Option<&'static str> {
+    Some("PRIMER_PORT").filter(|name| !primer_config::is_service_link(name, |name| env::var(name).ok()))
 }
 
 fn host(text: &str) -> Result<String, &'static str> {

@@ -133,7 +133,7 @@ pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
     let own = Arc::clone(shared);
     spawn(shared, async move {
         let shared = own;
-        let peer = match try_addresses(&shared, &addresses).await {
+        let peer = match try_addresses(&shared, target, &addresses).await {
             Ok(peer) => Some(peer),
             Err(why) => {
                 // The loss of a node is in the log already.
@@ -149,18 +149,47 @@ pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
 }
 
 /// Connects to the first address that works. Returns the last error if there is none.
-async fn try_addresses(shared: &Shared, addresses: &[String]) -> Result<PeerStream, Option<Box<LogLine>>> {
+async fn try_addresses(
+    shared: &Shared,
+    target: Target,
+    addresses: &[String],
+) -> Result<PeerStream, Option<Box<LogLine>>> {
     let mut last = None;
     for address in addresses {
-        let error = match timeout(DIAL_TIMEOUT, shared.transport.dial(address)).await {
-            Ok(Ok(peer)) => return Ok(peer),
-            Ok(Err(error)) => error,
-            Err(_) => io::Error::other("connection timed out"),
+        let error = match connect(shared, address).await {
+            Ok(peer) if shared.endpoint.lock().is_wrong_node(target, peer.node) => continue,
+            Ok(peer) => return Ok(peer),
+            Err(error) => error,
         };
         let line = failure("failed to connect to node; retrying every second", &error);
         last = Some(Box::new(LogLine { peer: Some(address.clone()), ..line }));
     }
     Err(last)
+}
+
+async fn connect(shared: &Shared, address: &str) -> io::Result<PeerStream> {
+    let attempt = timeout(DIAL_TIMEOUT, shared.transport.dial(address)).await;
+    attempt.unwrap_or_else(|_| Err(io::Error::other("connection timed out")))
+}
+
+/// Connects to the member at an address that an operator has provided, and returns its name.
+pub(super) async fn reconnect(shared: &Arc<Shared>, address: &str) -> Result<String, Diagnostic> {
+    let peer = connect(shared, address).await.map_err(|error| {
+        let hint = hint_of(&error)
+            .unwrap_or_else(|| "check that the other node is running, and that its cluster port is open".to_owned());
+        Diagnostic::new(format!("failed to connect to a cluster node at {address}: {error}")).with_hint(hint)
+    })?;
+    let node = peer.node;
+    if node == shared.transport.node() {
+        return Err(Diagnostic::new(format!("address {address} belongs to this node"))
+            .with_hint("run the command on the other node, or pass the other node's address"));
+    }
+    if shared.host.departure(node) == Some(Departure::Removed) {
+        return Err(Diagnostic::new(format!("node at {address} was removed from the cluster"))
+            .with_hint(format!("to let the node rejoin, run `primer cluster forget --undo {node}`")));
+    }
+    begin(shared, peer, Some(Target::Node(node)));
+    Ok(shared.endpoint.lock().name_of(node))
 }
 
 /// Logs a line of the state machine. The line names its own node, which may not be that of the current span.

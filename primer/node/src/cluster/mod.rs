@@ -32,6 +32,7 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use primer_core::{message::Message, scope::Scope, time::ClusterTime};
+use primer_diagnostic::Diagnostic;
 use primer_mesh::{
     channel::{CallReply, CallRequest, own_parcel},
     id::Origin,
@@ -401,6 +402,21 @@ impl Cluster {
     #[must_use]
     pub fn has_met_all(&self) -> bool {
         self.0.endpoint.lock().mesh.has_met_all()
+    }
+
+    /// Returns true if this node is one of its own seeds, and has waited long enough for the seeds that do not answer.
+    #[must_use]
+    pub fn has_waited_for_seeds(&self) -> bool {
+        self.0.endpoint.lock().mesh.has_waited_for_seeds(self.0.now_ms())
+    }
+
+    /// Connects to a member at an address that this node does not know, and returns the member's name. The two nodes
+    /// then exchange and store their current addresses.
+    ///
+    /// # Errors
+    /// Fails if no other member of this cluster answers at the address.
+    pub async fn reconnect(&self, address: &str) -> Result<String, Diagnostic> {
+        driver::reconnect(&self.0, address).await
     }
 
     /// Returns true if any other node has sent all its rows.
@@ -775,6 +791,8 @@ impl Shared {
         let member = Member {
             name,
             zone,
+            // Configured addresses may be the only ones that the operator wants the cluster to use.
+            host_names: if addresses.is_empty() { transport.host_names() } else { Vec::new() },
             addresses,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             is_draining: is_witness,

@@ -40,6 +40,11 @@ pub trait Transport: Debug + Send + Sync {
     /// identifier.
     fn node(&self) -> NodeId;
 
+    /// Returns the `HOSTNAME:PORT` entries under which other nodes may find this one after its addresses have changed.
+    fn host_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Opens a connection to an address: `HOST` or `HOST:PORT`.
     fn dial<'t>(&'t self, address: &'t str) -> Opening<'t>;
 

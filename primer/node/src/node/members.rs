@@ -4,6 +4,7 @@
 //! ```text
 //! shared table "$cluster-members"     identifier in hexadecimal: name
 //! shared table "$cluster-addresses"   identifier in hexadecimal: addresses, one in each line
+//! shared table "$cluster-hosts"       identifier in hexadecimal: hostnames with ports, one in each line
 //! shared table "$cluster-programs"    identifier in hexadecimal of each member without a broker: nothing
 //! ```
 //! Each node writes its own entries. Whoever sees a node leave deletes its entries.
@@ -20,6 +21,8 @@ use crate::{
 const NAMES: &str = "$cluster-members";
 
 const ADDRESSES: &str = "$cluster-addresses";
+
+const HOST_NAMES: &str = "$cluster-hosts";
 
 const PROGRAMS: &str = "$cluster-programs";
 
@@ -101,16 +104,19 @@ impl Members {
         }
         let names = node.shared_table(NAMES);
         let addresses = node.shared_table(ADDRESSES);
+        let host_names = node.shared_table(HOST_NAMES);
         let programs = node.shared_table(PROGRAMS);
         // First, so that no node remembers a program as a broker.
         keep(&programs, own.id, own.member.is_program.then_some(""));
         keep(&names, own.id, Some(&own.member.name));
         keep(&addresses, own.id, Some(&own.member.addresses.join("\n")));
+        keep(&host_names, own.id, Some(own.member.host_names.join("\n").as_str()).filter(|lines| !lines.is_empty()));
 
         let before = std::mem::replace(&mut self.known, peers.iter().map(|peer| peer.id).collect());
         for gone in before.difference(&self.known) {
             keep(&names, *gone, None);
             keep(&addresses, *gone, None);
+            keep(&host_names, *gone, None);
             keep(&programs, *gone, None);
         }
 
@@ -124,11 +130,13 @@ impl Members {
             if self.known.contains(&id) || node.parts.tables.value(REMOVED, &key).is_some() {
                 continue;
             }
-            let lines = String::from_utf8_lossy(&addresses.get(&key).unwrap_or_default()).into_owned();
+            let lines = |table: &Table| -> Vec<String> {
+                String::from_utf8_lossy(&table.get(&key).unwrap_or_default()).lines().map(str::to_owned).collect()
+            };
             let name = String::from_utf8_lossy(&name).into_owned();
-            let addresses = lines.lines().map(str::to_owned).collect();
+            let (addresses, host_names) = (lines(&addresses), lines(&host_names));
             let is_program = programs.get(&key).is_some();
-            cluster.remember(id, Member { name, addresses, is_program, ..Member::default() });
+            cluster.remember(id, Member { name, addresses, host_names, is_program, ..Member::default() });
             self.known.insert(id); // the cluster may forget the member before the next tick
         }
     }

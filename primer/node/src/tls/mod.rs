@@ -8,6 +8,7 @@
 mod invitation;
 mod keyring;
 mod keys;
+mod resolver;
 mod token;
 mod transport;
 

@@ -23,6 +23,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 use super::{
     keyring::{self, Audit, Keyring},
     keys::{NodeKey, PROOF_BYTES, Secret, binding_of, fingerprint, node_of},
+    resolver::Resolver,
     token::{ACCEPTED, Tokens},
 };
 use crate::{
@@ -67,6 +68,7 @@ pub struct TlsTransport {
     ends: Arc<Ends>,
     accepted: Mutex<mpsc::Receiver<PeerStream>>,
     listening: JoinHandle<()>,
+    resolver: Resolver,
     /// Address of the last node that has refused all secrets of this one.
     refused_at: parking_lot::Mutex<Option<String>>,
 }
@@ -113,7 +115,7 @@ impl TlsTransport {
         let ends = Arc::new(Ends { key, keyring, tokens, at: listener.local_addr()? });
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let listening = crate::system::spawn(run(listener, Arc::clone(&ends), sender));
-        Ok(Self { ends, accepted: accepted.into(), listening, refused_at: None.into() })
+        Ok(Self { ends, accepted: accepted.into(), listening, resolver: Resolver::default(), refused_at: None.into() })
     }
 
     /// Looks for a node of the cluster at any of the addresses.
@@ -172,11 +174,22 @@ impl Transport for TlsTransport {
         self.ends.key.node
     }
 
+    fn host_names(&self) -> Vec<String> {
+        let (name, port) = (crate::system::host_name(), self.ends.at.port());
+        // A node that listens on one address cannot be reached at a new one.
+        if !self.ends.at.ip().is_unspecified() || name == "localhost" {
+            return Vec::new();
+        }
+        let multicast = (!name.contains('.')).then(|| format!("{name}.local:{port}"));
+        std::iter::once(format!("{name}:{port}")).chain(multicast).collect()
+    }
+
     fn dial<'t>(&'t self, address: &'t str) -> Opening<'t> {
         Box::pin(async move {
+            let sockets = self.resolver.resolve(with_port(address)).await?;
             // A member that has missed a rotation knows only a former secret.
             for rotations_missed in 0..SECRETS_TRIED_MAX {
-                let stream = TcpStream::connect(with_port(address)).await?;
+                let stream = TcpStream::connect(sockets.as_slice()).await?;
                 match timeout(HANDSHAKE_TIMEOUT, self.ends.greet(stream, rotations_missed)).await? {
                     Ok(Some(peer)) => return Ok(peer),
                     Ok(None) => {}

@@ -93,7 +93,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
             "drain the largest queues and sessions, or increase `--memory-limit`",
         ));
     }
-    all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(&peer)));
+    all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(hub, &peer)));
     all.extend(
         of_eviction(&hub.plane)
             .or_else(|| of_disk(&hub.plane))
@@ -128,11 +128,11 @@ fn of_placement(cluster: &Cluster) -> Option<Finding> {
     (!names.is_empty()).then(|| Finding::new(Warning, "placement", text, hint))
 }
 
-fn of_node(peer: &Peer) -> Option<Finding> {
-    Some(Finding { node: Some(peer.member.name.clone()), ..trouble_of_node(peer)? })
+fn of_node(hub: &Hub, peer: &Peer) -> Option<Finding> {
+    Some(Finding { node: Some(peer.member.name.clone()), ..trouble_of_node(hub, peer)? })
 }
 
-fn trouble_of_node(peer: &Peer) -> Option<Finding> {
+fn trouble_of_node(hub: &Hub, peer: &Peer) -> Option<Finding> {
     let name = &peer.member.name;
     if let Some(address) = &peer.copy_at {
         let text = format!("two machines are running as node {name:?}; the second is at {address}");
@@ -140,7 +140,12 @@ fn trouble_of_node(peer: &Peer) -> Option<Finding> {
     }
     if !peer.is_steady() {
         let text = format!("node {name:?} is unreachable");
-        return Some(Finding::new(Warning, "node", text, "run `primer cluster status` for details"));
+        let address = crate::cluster::own_address(&hub.settings);
+        let hint = format!(
+            "run `primer cluster status` for details; if the nodes' addresses have changed, run \
+             `primer cluster reconnect {address}` on node {name:?}"
+        );
+        return Some(Finding::new(Warning, "node", text, hint));
     }
     if peer.member.is_unwritable {
         let text = format!("node {name:?} cannot write to its disk");

@@ -78,6 +78,9 @@ pub struct Member {
     pub zone: String,
     /// Addresses at which other nodes reach this one, in the order in which they are tried.
     pub addresses: Vec<String>,
+    /// `HOSTNAME:PORT` entries to try if the node is lost, in case its addresses have changed. Unlike the addresses,
+    /// they do not identify a machine: many gateways have the same hostname.
+    pub host_names: Vec<String>,
     /// Version of Primer.
     pub version: String,
     /// True if the node is about to stop, and hands its sessions to other nodes.
@@ -128,8 +131,11 @@ impl RowValue for Common {
     fn bytes(&self) -> usize {
         match self {
             Self::Member(member) => {
-                let Member { name, zone, addresses, version, .. } = &**member;
-                name.len() + zone.len() + version.len() + addresses.iter().map(String::len).sum::<usize>()
+                let Member { name, zone, addresses, host_names, version, .. } = &**member;
+                name.len()
+                    + zone.len()
+                    + version.len()
+                    + addresses.iter().chain(host_names).map(String::len).sum::<usize>()
             }
             Self::Retained(forwarded) => forwarded.message.len(),
             Self::Session(bytes) | Self::Text(bytes) | Self::Unknown(bytes) => bytes.len(),

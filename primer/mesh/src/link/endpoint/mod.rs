@@ -272,8 +272,26 @@ impl<W: Clone> Endpoint<W> {
         *attempts += 1;
         Some(match target {
             Target::Seed(seed) => seeds.get(seed).cloned().into_iter().collect(),
-            Target::Node(node) => self.member(node).map(|member| member.addresses.clone()).unwrap_or_default(),
+            Target::Node(node) => self.addresses_to_dial(node),
         })
+    }
+
+    fn addresses_to_dial(&self, node: NodeId) -> Vec<String> {
+        let Some(member) = self.member(node) else { return Vec::new() };
+        let is_lost = self.mesh.peers().any(|peer| peer == (node, Presence::Lost));
+        // A hostname that both machines have would resolve to this one.
+        let is_own = |name: &String| self.member(self.mesh.node()).is_some_and(|own| own.host_names.contains(name));
+        let host_names = member.host_names.iter().filter(|name| is_lost && !is_own(name));
+        member.addresses.iter().chain(host_names).cloned().collect()
+    }
+
+    /// Returns true if an attempt to connect should try its next address, because this one has led to the wrong node.
+    /// An unknown or unreachable node is never wrong: it may have replaced the target.
+    #[must_use]
+    pub fn is_wrong_node(&self, target: Target, reached: NodeId) -> bool {
+        let is_connected =
+            reached == self.mesh.node() || self.mesh.peers().any(|peer| peer == (reached, Presence::Steady));
+        is_connected && matches!(target, Target::Node(node) if node != reached)
     }
 
     /// Ends an attempt to connect, whatever its result.

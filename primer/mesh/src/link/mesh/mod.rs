@@ -53,7 +53,7 @@ use crate::{
     id::{NodeId, Origin, Stamp},
     limits::{
         BUSY_BYTES_MIN, COPY_KEPT_OUT_MS, FLAPPING_MS, LATE_ANSWER_MS, LOST_MS, MESH_TICK_MS, REDIAL_MS, SEED_PAUSE_MS,
-        SILENT_MS, UNSTEADY_MS,
+        SEED_WAIT_MS, SILENT_MS, UNSTEADY_MS,
     },
     routes::{Audience, Interest, Reach},
     table::{Batch, Difference, Feed, Known, Merged, Row, RowValue, SavedWriter, Unsaved, plumtree::Edge},
@@ -157,7 +157,19 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Returns true once a node has answered at each configured address, and each other node has sent all its rows.
     #[must_use]
     pub fn has_met_all(&self) -> bool {
-        self.seeds.iter().all(Option::is_some) && self.links.peers.values().all(|peer| peer.incarnation.has_told)
+        self.seeds.iter().all(Option::is_some) && self.has_rows_of_all_peers()
+    }
+
+    /// Returns true if this node is one of its own seeds, has waited [`SEED_WAIT_MS`] for the others, and has the rows
+    /// of every node that it has heard of.
+    #[must_use]
+    pub fn has_waited_for_seeds(&self, now_ms: u64) -> bool {
+        let is_seed = self.seeds.contains(&Some(self.origin.node));
+        is_seed && now_ms >= self.started_ms + SEED_WAIT_MS && self.has_rows_of_all_peers()
+    }
+
+    fn has_rows_of_all_peers(&self) -> bool {
+        self.links.peers.values().all(|peer| peer.incarnation.has_told)
     }
 }
 
