@@ -11,6 +11,7 @@ use tokio::{
 
 use crate::{
     bridge::{Bridge, LinkState, Orders, RunRequest},
+    definition::BridgeDefinition,
     handshake::{Caller, Dialect, Opened},
     limits::{DRAIN, FAILBACK},
     link::{Closing, Link, Memory},
@@ -228,7 +229,9 @@ impl Runner {
 
     async fn back_off(&mut self, plan: &Plan, why: Diagnostic, failure: LinkFailure, least: Duration) {
         let shown = &plan.endpoints[self.redial.address].shown;
-        let pause = self.redial.handle(failure, &plan.definition);
+        // `retry` may have changed since `plan` connected.
+        let retry = self.orders.plan.definition.retry.clone();
+        let pause = self.redial.handle(failure, &BridgeDefinition { retry: retry.clone(), ..plan.definition.clone() });
         let retry_at = Instant::now() + pause.max(least);
         self.bridge.show(self.index, |state| {
             state.problems.clear();
@@ -246,6 +249,9 @@ impl Runner {
                 change = next_change(&mut self.changes, &mut self.orders, self.index) => {
                     if let Change::Minor(true) = change {
                         self.triage.reset();
+                        return self.redial.reset();
+                    }
+                    if self.orders.plan.definition.retry != retry {
                         return self.redial.reset();
                     }
                 }

@@ -51,6 +51,8 @@ pub(crate) struct Supervisor {
     /// True if the retained messages of all mappings are copied.
     is_synced: bool,
     applied_at: Instant,
+    /// Memory budget from which the sizes of the lanes were derived.
+    applied_budget: usize,
     /// Number of steady nodes at the last tick.
     nodes: usize,
     /// Times at which a pause after a failure ends early.
@@ -84,6 +86,7 @@ impl Supervisor {
             syncing,
             is_synced: false,
             applied_at: Instant::now(),
+            applied_budget: 0,
             nodes: 0,
             retries_at: Vec::new(),
         };
@@ -102,6 +105,7 @@ impl Supervisor {
     pub(crate) fn apply(&mut self, plan: Arc<Plan>) -> Result<(), QueueError> {
         let bridge = &self.bridge;
         let definition = &plan.definition;
+        self.applied_budget = bridge.broker.options().node.memory_bytes_max;
         let (lanes, mut routes) = outbox::prepare(&bridge.broker, &bridge.name, &plan)?;
         routes.retain(|_| definition.enabled);
         if !definition.enabled {
@@ -127,7 +131,8 @@ impl Supervisor {
     }
 
     /// Deletes empty former lanes, and idle groups of others, which would keep the sent messages.
-    /// Returns true if the lanes have to be [applied](Self::apply) again.
+    /// Returns true if the lanes have to be [applied](Self::apply) again, because one is gone or a reload has changed
+    /// the memory limit.
     pub(crate) fn tidy_lanes(&mut self) -> bool {
         let lanes = self.orders().lanes;
         let is_settled = self.applied_at.elapsed() >= LANE_GRACE;
@@ -142,7 +147,7 @@ impl Supervisor {
         }
         let is_gone = |lane: &outbox::LaneSpec| lane.queue.is_deleted() || lane.group.info().is_none();
         self.candidate.take_if(|_| lanes.first().is_some_and(is_gone));
-        lanes.iter().any(is_gone)
+        lanes.iter().any(is_gone) || self.applied_budget != self.bridge.broker.options().node.memory_bytes_max
     }
 
     /// Decides whether this node runs the bridge, and keeps the tasks alive.

@@ -185,7 +185,8 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
         let _ = write!(variables, " (append _FILE to read from a file with one value per line)");
     }
     line("variable", &variables);
-    line("reload", if key.is_live { "changes apply on reload" } else { "changes require a restart" });
+    let reload = if key.is_live { "changes apply on reload" } else { "changes require a restart" };
+    line("reload", &key.reload_note.map_or_else(|| reload.to_owned(), |note| format!("{reload}; {note}")));
     let _ = writeln!(text, "  {}", key.doc);
     text
 }

@@ -598,7 +598,7 @@ fn a_key_is_explained() {
         "  default   2\n",
         "  allowed   an integer from 0 to 2\n",
         "  variable  PRIMER_MQTT__MAX_QOS\n",
-        "  reload    changes apply on reload\n",
+        "  reload    changes apply on reload; applies to new connections only\n",
     ] {
         assert!(text.contains(line), "no {line} in {text}");
     }
@@ -614,6 +614,43 @@ fn a_key_is_explained() {
 }
 
 #[test]
+fn reload_reports_defaults_derived_from_memory_limit() {
+    let [old, new] = ["1G", "128M"].map(|limit| load_text(&format!("[node]\nmemory_limit = '{limit}'")));
+    let differences = old.differences(&new);
+    let keys: Vec<_> = differences.iter().map(|difference| (&*difference.name, difference.is_live)).collect();
+    assert_eq!(keys, [("node.memory_limit", true), ("mqtt.max_packet_size", true), ("rules.memory_limit", false)]);
+    let wanted = "default changed from 16M to 8M with the memory limit; applies to new connections only";
+    assert_eq!(differences[1].says, wanted);
+}
+
+/// A new key must be marked `Needs a restart.` or `On reload:` in the schema, or be listed here once it is known to
+/// affect existing connections and sessions.
+#[test]
+fn every_key_declares_its_reload_behavior() {
+    let immediate = [
+        ("node", "drain_timeout"),
+        ("log", "level"),
+        ("access", "allow_anonymous password_file acl_file dynamic_security_file restrict_bridges users"),
+        ("access", "share_sessions denied_publish reveal_denials"),
+        ("mqtt", "connect_timeout allow_duplicate_messages max_connection_rate max_publish_rate max_byte_rate"),
+        ("sessions", "max_queued_messages max_queued_bytes overflow queue_qos0 max_outbox"),
+        ("sessions", "disconnect_slow_consumers share_strategy"),
+        ("storage", "sync sync_interval delivery_wait commit_delay daily_write_budget"),
+        ("storage", "topics_background topics_batch topics_each"),
+        ("cluster", "topics_accept topics_wait topics_reject topics_copy_sync"),
+        ("http", "viewers operators administrators keys_file hosts public_metrics"),
+        ("jwt", "secret secret_base64 public_key jwks_file jwks_refresh"),
+        ("hook", "timeout max_requests"),
+        ("devices", "max_unregistered grace_period publish_quotas"),
+        ("sys", "interval"),
+    ];
+    let immediate = immediate.iter().flat_map(|(table, keys)| keys.split(' ').map(move |key| format!("{table}.{key}")));
+    let unmarked = crate::schema::named_keys().filter(|(_, key)| key.is_live && key.reload_note.is_none());
+    let unmarked: std::collections::BTreeSet<String> = unmarked.map(|(name, _)| name).collect();
+    assert_eq!(unmarked, immediate.collect());
+}
+
+#[test]
 fn a_reload_knows_what_it_can_take() {
     let old = load_text("[log]\nlevel = 'info'\n[listeners.tcp.a]");
     let new = load_text(
@@ -625,7 +662,7 @@ fn a_reload_knows_what_it_can_take() {
         ("node.name", false, "changed from \"primer\" to \"n\""),
         ("log.level", true, "changed from \"info\" to \"debug\""),
         ("access.users", true, "changed from [] to [\"a:***\"]"),
-        ("mqtt.max_qos", true, "changed from 2 to 1"),
+        ("mqtt.max_qos", true, "changed from 2 to 1; applies to new connections only"),
         ("listeners.tcp.a", true, "removed"),
         ("listeners.ws.b", true, "added"),
     ];

@@ -11,6 +11,7 @@ mod refusals;
 mod rejections;
 mod remote;
 mod retained;
+mod settings;
 mod strangers;
 mod topologies;
 

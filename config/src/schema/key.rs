@@ -36,6 +36,8 @@ pub struct Key {
     pub variable: Option<&'static str>,
     /// True if a running broker applies a new value at a reload (SIGHUP).
     pub is_live: bool,
+    /// What a reload leaves as it is, if the new value does not apply to everything at once.
+    pub reload_note: Option<&'static str>,
     pub(crate) form: Form,
     /// Name of the struct's field in its parent: a table, or a part of a listener.
     pub(super) parent: &'static str,
@@ -103,6 +105,7 @@ impl Key {
             flag: FLAGS.iter().find(|flag| flag.key.split_once('.') == Some((parent, field.name))),
             variable: env,
             is_live: item("Needs a restart.").is_none(),
+            reload_note: item("On reload: "),
             form: accepted.form,
             parent,
             round_trip: round_trip::<C::Layer>,

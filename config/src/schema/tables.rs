@@ -2,6 +2,7 @@
 //!
 //! The comment may end with a list of these items:
 //! - `Not set: MEANING` and `Example: VALUE`, which every `Option` has.
+//! - `On reload: NOTE` for a key whose new value does not apply to everything at once. The reload report shows it.
 //! - `Needs a restart.` for a key that a reload does not apply.
 //!
 //! `env` gives a key a short variable beside the one with its full name.
@@ -76,6 +77,7 @@ pub(crate) struct Node {
     ///
     /// - Not set: half of the machine's or container's memory, up to 1G on 32-bit systems
     /// - Example: `"2G"`
+    /// - On reload: the number of threads and of concurrent password checks changes after a restart
     pub(crate) memory_limit: Option<Size<{ 1 << 20 }>>,
     /// Maximum time to wait for a graceful shutdown.
     #[config(default = "5s")]
@@ -188,14 +190,21 @@ pub(crate) struct Mqtt {
     ///
     /// - Not set: 16M, or 1/16 of `node.memory_limit` if that is less
     /// - Example: `"1M"`
+    /// - On reload: applies to new connections only
     pub(crate) max_packet_size: Option<Size<16, 268_435_460>>,
     /// Maximum number of unacknowledged QoS 1 and 2 messages from each client (Receive Maximum).
+    ///
+    /// - On reload: applies to new connections only
     #[config(default = 65_535)]
     pub(crate) receive_maximum: Count<1, 65_535>,
     /// Maximum number of unacknowledged QoS 1 and 2 messages sent to each client.
+    ///
+    /// - On reload: applies to new connections only
     #[config(default = 512)]
     pub(crate) max_inflight: Count<1, 65_535>,
     /// Maximum number of topic aliases per client (Topic Alias Maximum).
+    ///
+    /// - On reload: applies to new connections only
     #[config(default = 32)]
     pub(crate) topic_alias_maximum: Count<0, 65_535>,
     /// Maximum keep alive, sent to MQTT 5.0 clients as Server Keep Alive. Clients that ignore it are disconnected. 0
@@ -203,22 +212,29 @@ pub(crate) struct Mqtt {
     ///
     /// - Not set: each client's own keep alive applies
     /// - Example: `"5m"`
+    /// - On reload: applies to new connections only
     pub(crate) max_keep_alive: Option<Seconds<0, { 65_535 * SECOND }>>,
     /// Maximum session expiry interval.
     ///
     /// - Not set: no limit
     /// - Example: `"7d"`
+    /// - On reload: applies to each existing session when its client next connects
     pub(crate) max_session_expiry: Option<Seconds<0, { (U32_MAX - 1) * SECOND }>>,
     /// Maximum QoS that clients may publish with.
+    ///
+    /// - On reload: applies to new connections only
     #[config(default = 2)]
     pub(crate) max_qos: Count<0, 2>,
     /// Support retained messages (Retain Available).
+    ///
+    /// - On reload: applies to new connections only
     #[config(default = true)]
     pub(crate) retain_available: bool,
     /// Response Information for MQTT 5.0 clients that request it.
     ///
     /// - Not set: none
     /// - Example: `"answers/"`
+    /// - On reload: applies to new connections only
     pub(crate) response_information: Option<Text>,
     /// Time to wait for the CONNECT packet on a new connection.
     #[config(default = "10s")]
@@ -233,6 +249,8 @@ pub(crate) struct Mqtt {
     #[config(default = false)]
     pub(crate) emqx_queues: bool,
     /// Maximum number of concurrent connections.
+    ///
+    /// - On reload: existing connections stay open
     #[config(default = 1_000_000)]
     pub(crate) max_connections: Count<1>,
     /// Maximum number of new connections per second. 0 means no limit.
@@ -278,6 +296,8 @@ pub(crate) struct Sessions {
     #[config(default = "round_robin")]
     pub(crate) share_strategy: Share,
     /// Maximum number of topic filters per user that are shared or have more than three `+` wildcards.
+    ///
+    /// - On reload: existing subscriptions are kept
     #[config(default = 1000)]
     pub(crate) max_complex_filters: Count<1>,
 }
@@ -565,22 +585,30 @@ pub(crate) struct Jwt {
     ///
     /// - Not set: none
     /// - Example: `"https://id.example.com/.well-known/jwks.json"`
+    /// - On reload: existing logins stay valid until they expire
     pub(crate) jwks_url: Option<Url>,
     /// CA certificates for verifying the `jwks_url` server.
     ///
     /// - Not set: the system's CA certificates
     /// - Example: `"ca.crt"`
+    /// - On reload: existing logins stay valid until they expire
     pub(crate) jwks_cafile: Option<File>,
     /// How long to cache the fetched keys. The first login after this time refreshes them.
     #[config(default = "5m")]
     pub(crate) jwks_refresh: Time<SECOND, { 30 * DAY }>,
     /// Required claims, such as `["aud=mqtt", "sub=%u"]`. %c expands to the client ID and %u to the username.
+    ///
+    /// - On reload: applies to new logins only
     #[config(default = [])]
     pub(crate) verify_claims: Claims,
     /// Claim to use as the client's username, unless `verify_claims` already checks the username with %u.
+    ///
+    /// - On reload: applies to new logins only
     #[config(default = "sub")]
     pub(crate) user_claim: Text,
     /// Allowed clock skew when checking a token's `nbf` and `exp` claims.
+    ///
+    /// - On reload: applies to new logins only
     #[config(default = "30s")]
     pub(crate) leeway: Seconds<0, DAY>,
 }
@@ -593,22 +621,29 @@ pub(crate) struct Hook {
     ///
     /// - Not set: the hook is disabled
     /// - Example: `"https://auth.example.com/mqtt"`
+    /// - On reload: existing logins stay valid until they expire
     pub(crate) url: Option<Url>,
     /// Protocol that the service implements: EMQX 5 or mosquitto-go-auth.
+    ///
+    /// - On reload: existing logins stay valid until they expire
     #[config(default = "emqx")]
     pub(crate) style: HookConvention,
     /// Response format of a mosquitto-go-auth service. Equivalent to its `http_response_mode` option.
+    ///
+    /// - On reload: existing logins stay valid until they expire
     #[config(default = "status")]
     pub(crate) response: HookResponse,
     /// Value of the Authorization header sent with each request.
     ///
     /// - Not set: the header is omitted
     /// - Example: `"Bearer KEY"`
+    /// - On reload: existing logins stay valid until they expire
     pub(crate) authorization: Option<Password>,
     /// CA certificates for verifying the `url` server.
     ///
     /// - Not set: the system's CA certificates
     /// - Example: `"ca.crt"`
+    /// - On reload: existing logins stay valid until they expire
     pub(crate) service_cafile: Option<File>,
     /// Request timeout. A login may also wait up to this long for a free request slot.
     #[config(default = "3s")]
@@ -617,6 +652,8 @@ pub(crate) struct Hook {
     #[config(default = 32)]
     pub(crate) max_requests: Count<1, 128>,
     /// How long a successful login is cached for use while the service is unavailable. 0 disables the cache.
+    ///
+    /// - On reload: existing logins stay valid until they expire
     #[config(default = "7d")]
     pub(crate) cache_ttl: Seconds<0, { 366 * DAY }>,
 }
@@ -656,6 +693,8 @@ pub(crate) struct Devices {
     pub(crate) grace_period: Seconds<SECOND, DAY>,
     /// Connection limits, such as `["user *=5", "group pumps=100", "address 10.1.0.0/16=50"]`. With *, the limit
     /// applies to each user, group or address separately.
+    ///
+    /// - On reload: existing connections stay open
     #[config(default = [])]
     pub(crate) connection_quotas: Quotas,
     /// Limits on the total messages per second from a user, group or network, in the same format as

@@ -19,10 +19,10 @@ use primer_broker::{
     DataOptions, Options,
     access::AccessFiles,
     cluster::{ClusterOptions, Invitation},
-    options::{Dialect, Overlap, ShareStrategy},
+    options::{Dialect, MEMORY_PER_BUDGET_BYTE, Overlap, ShareStrategy},
     storage::{self, Sync},
 };
-use primer_core::backlog::OverflowPolicy;
+use primer_core::{backlog::OverflowPolicy, quantity::size_text};
 use primer_diagnostic::Diagnostic;
 use primer_login::{HookOptions, JwtOptions};
 use primer_mqtt::codec::packet::QoS;
@@ -238,21 +238,39 @@ impl Settings {
             && self.effective.origin("listeners.tcp.default.bind") == Origin::Default
     }
 
+    /// Returns the default of a key that is derived from the available memory.
+    fn memory_default(&self, key: &str) -> Option<u64> {
+        match key {
+            "node.memory_limit" => Some((self.broker.node.memory_bytes_max * MEMORY_PER_BUDGET_BYTE) as u64),
+            "mqtt.max_packet_size" => Some(self.broker.protocol.packet_bytes_max.into()),
+            "rules.memory_limit" => Some(self.rule_limits.memory_bytes as u64),
+            _ => None,
+        }
+    }
+
+    /// Returns the change of one key, which has `entry` in `new`. A key also changes if its derived default does.
+    fn key_difference(&self, new: &Self, name: String, entry: &Entry) -> Option<Difference> {
+        let before = self.effective.get(&name)?;
+        let change = if before.has_value(entry.value.as_ref()) {
+            let (from, to) =
+                self.memory_default(&name).zip(new.memory_default(&name)).filter(|(from, to)| from != to)?;
+            format!("default changed from {} to {} with the memory limit", size_text(from), size_text(to))
+        } else {
+            let shown = |entry: &Entry| entry.to_toml().unwrap_or_else(|| "(not set)".to_owned());
+            format!("changed from {} to {}", shown(before), shown(entry))
+        };
+        let note = entry.key.reload_note.map(|note| format!("; {note}")).unwrap_or_default();
+        Some(Difference { name, is_live: entry.key.is_live, says: change + &note })
+    }
+
     /// Returns the differences between this configuration and a new configuration. Definitions are not
     /// compared, and neither are certificates with unchanged paths.
     #[must_use]
     pub fn differences(&self, new: &Self) -> Vec<Difference> {
+        let mut differences: Vec<_> =
+            new.effective.entries().filter_map(|(name, entry)| self.key_difference(new, name, entry)).collect();
         let old = &self.effective;
         let new = &new.effective;
-        let mut differences = Vec::new();
-        for (name, entry) in new.entries() {
-            let Some(before) = old.get(&name) else { continue };
-            if !before.has_value(entry.value.as_ref()) {
-                let shown = |entry: &Entry| entry.to_toml().unwrap_or_else(|| "(not set)".to_owned());
-                let says = format!("changed from {} to {}", shown(before), shown(entry));
-                differences.push(Difference { name, is_live: entry.key.is_live, says });
-            }
-        }
         let listeners = [(old, new, "removed"), (new, old, "added")];
         for (those, others, says) in listeners {
             for (transport, name) in those.listeners().filter(|it| !others.listeners().any(|other| other == *it)) {

@@ -104,7 +104,7 @@ impl RuleQueue {
     /// The node does not allow the queue or the group.
     pub(crate) fn take(&self, node: &Node) -> Result<Consumer, QueueError> {
         let queue = self.prepare(node)?;
-        let options = GroupOptions { mode: self.mode, ..queue.definition().group() };
+        let options = GroupOptions { mode: self.mode, ..GroupOptions::default() };
         let group = queue.group_with(&self.group, options, self.from_now)?;
         let prefetch = u32::try_from(BATCH_MAX).unwrap_or(u32::MAX);
         group.consume_with(ConsumeOptions {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::table::plain;
 
 /// Settings that a single consumer group can have too.
-const OF_GROUPS: [&str; 2] = ["prefetch", "explicit_ack"];
+const OF_GROUPS: [&str; 4] = ["prefetch", "explicit_ack", "at_most_once", "by_key"];
 
 const SYNTAX: &str = "Durations look like 500ms, 30s, 5m, 2h or 7d, and sizes like 64K, 256M or 1G. Use the value \
                       `default` to reset a setting.";
@@ -24,7 +24,8 @@ pub(crate) struct Given<D> {
 impl<D: Settings> Args for Given<D> {
     fn augment_args(command: Command) -> Command {
         let group = Arg::new("group").long("group").value_name("NAME").help_heading("Settings");
-        let group = group.help("Apply --prefetch and --explicit-ack to this consumer group only");
+        let group =
+            group.help("Apply --prefetch, --explicit-ack, --at-most-once and --by-key to this consumer group only");
         command.args(D::describe().iter().map(option::<D>)).arg(group).after_help(SYNTAX)
     }
 
@@ -46,7 +47,8 @@ impl<D: Settings> FromArgMatches for Given<D> {
             let own = BTreeMap::from_iter(OF_GROUPS.iter().filter_map(|name| changes.remove_entry(*name)));
             if own.is_empty() {
                 let kind = clap::error::ErrorKind::MissingRequiredArgument;
-                return Err(clap::Error::raw(kind, "`--group` requires `--prefetch` or `--explicit-ack`\n"));
+                let message = "`--group` requires `--prefetch`, `--explicit-ack`, `--at-most-once` or `--by-key`\n";
+                return Err(clap::Error::raw(kind, message));
             }
             changes.insert("groups".to_owned(), json!({ group: own }));
         }

@@ -407,6 +407,15 @@ impl<T: Content> Queue<T> {
         Some((GroupId(slot as u8), true))
     }
 
+    /// Sets the order in which a group receives messages from now on. [`groups`](Self::groups) still returns the
+    /// options that the group was created with. After a change to [`Order::ByKey`], the group receives nothing until
+    /// its current leases have ended, so that no message overtakes one that is in flight.
+    pub fn set_order(&mut self, group: GroupId, order: Order) {
+        if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
+            group.set_order(order);
+        }
+    }
+
     /// Removes a group and ends the leases of its consumers. Also removes the messages that no other group needs,
     /// unless the group is the last one.
     pub fn remove_group(&mut self, group: GroupId) {

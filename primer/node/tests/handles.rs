@@ -182,8 +182,7 @@ async fn a_queue_that_is_told_to_be_on_the_disk_is_there() {
     let pulled = group.pull(2, LONG).await.unwrap();
     assert_eq!(pulled[0].text(), Some("before"), "what was in memory is delivered as ever");
     Delivery::ack_all(pulled);
-    // Redefined as memory only, the queue stays on the disk, but publishers no longer wait for the disk.
-    jobs.redefine(memory).unwrap();
+    assert!(jobs.redefine(memory).unwrap_err().to_string().contains("already stored on disk"));
     push(&jobs, ["c"]).await;
     node.shutdown(Duration::ZERO).await;
     drop((jobs, group, node));

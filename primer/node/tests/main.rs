@@ -9,6 +9,7 @@ mod faults;
 mod handles;
 mod logs;
 mod queues;
+mod redefine;
 mod restart;
 #[path = "../../../storage/tests/sim/mod.rs"]
 mod sim;

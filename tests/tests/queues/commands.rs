@@ -1,6 +1,6 @@
 //! Management commands for queues: output for people and for programs, and error messages.
 
-use primer_harness::{Broker, ran::lines};
+use primer_harness::{Broker, Client, ran::lines};
 use serde_json::json;
 
 use crate::queues::fixture::{queue, run};
@@ -123,4 +123,22 @@ fn help_is_there_where_one_looks_for_it() {
         let own = run(&[word, "--help"], b"");
         assert!(own.text().contains("--port"), "{word}: {own:?}");
     }
+}
+
+/// Regression: `queue show` reported both settings, but the group of a worker that had subscribed ignored them.
+#[test]
+fn update_applies_to_subscribed_worker_or_is_rejected() {
+    let broker = Broker::start();
+    queue(&broker, "create jobs --bind t/+", &[]).text();
+    let mut worker = Client::v5(broker.addr(), "worker");
+    worker.subscribe("$share/g/$ack/+/$queue/jobs", 1);
+    queue(&broker, "update jobs --at-most-once", &[]).failed(1, &["existing consumer group \"g\"", "hint:"]);
+    queue(&broker, "update jobs --key topic", &[]).text();
+    queue(&broker, "update jobs --group g --by-key --prefetch 10", &[]).text();
+    let mut publisher = Client::v5(broker.addr(), "publisher");
+    for (topic, text) in [("t/a", "a1"), ("t/a", "a2"), ("t/b", "b1")] {
+        assert_eq!(publisher.publish(topic, text, 1), 0);
+    }
+    assert_eq!([worker.recv().payload, worker.recv().payload], [b"a1", b"b1"]);
+    queue(&broker, "update jobs --key publisher", &[]).failed(1, &["while the queue has messages", "hint:"]);
 }

@@ -17,7 +17,10 @@ fn the_answer_says_what_is_applied_what_has_failed_and_what_needs_a_restart() {
     Http::as_role(&site.broker, "operator").expect("POST reload", 403, &[]);
     let http = Http::as_role(&site.broker, "administrator");
     let answer = http.expect("POST reload", 400, &["BAD_REQUEST", "failed to bind listener"]).json();
-    assert_eq!(answer["applied"], json!([{"key": "mqtt.max_qos", "change": "changed from 2 to 1"}]));
+    assert_eq!(
+        answer["applied"],
+        json!([{"key": "mqtt.max_qos", "change": "changed from 2 to 1; applies to new connections only"}])
+    );
     assert_eq!(answer["needs_restart"], json!([{"key": "mqtt.emqx_queues", "change": "changed from false to true"}]));
 
     let settings = http.get("config");
@@ -50,4 +53,12 @@ fn reload_is_logged_with_its_trigger() {
     assert!(!line.contains("http_api"), "{line}");
     against(&site.broker, "audit").printed(0, &["(broker)", "configuration reload (command), mqtt.max_qos"]);
     site.broker.hang_up_and_wait("configuration reload (SIGHUP)");
+}
+
+/// Regression: the report did not mention that a lower memory limit also lowers the packet size.
+#[test]
+fn reload_reports_derived_packet_size() {
+    let site = Site::start("[node]\nmemory_limit = '1G'\n");
+    let packet_size = "mqtt.max_packet_size: default changed from 16M to 8M with the memory limit; applies to new";
+    site.try_reload("[node]\nmemory_limit = '128M'\n").printed(0, &[packet_size, "rules.memory_limit"]);
 }

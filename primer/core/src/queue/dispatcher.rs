@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 
 use super::{
-    Assignment, Attempts, ConsumerId, Content, DeadLetterReason, EndReason, Event, GroupId, LeaseId, Mode, Position,
+    Assignment, Attempts, ConsumerId, Content, DeadLetterReason, EndReason, Event, GroupId, LeaseId, Mode, Order,
+    Position,
     delays::Waiting,
     group::{ConsumerGroup, Lease},
     keys::{Age, Keys},
@@ -213,7 +214,7 @@ impl<T: Content> Dispatcher<'_, T> {
         {
             let key = item.as_ref().and_then(T::key);
             if let Some(group) = self.group_mut() {
-                let key = key.filter(|_| group.keys.is_some());
+                let key = key.filter(|_| group.order == Order::ByKey);
                 group.delays.insert(due_ms, position, Waiting { attempts, key });
             }
             return Look::Not;
@@ -279,6 +280,9 @@ impl<T: Content> Dispatcher<'_, T> {
 impl<T: Content> Dispatcher<'_, T> {
     /// Dispatches one message of a group that keeps keys in order. Returns false if no message can be dispatched.
     fn dispatch_by_key(&mut self) -> bool {
+        if self.group_mut().is_some_and(ConsumerGroup::awaits_unordered_leases) {
+            return false;
+        }
         // Returned messages are older than those that are set aside.
         while let Some(ready) = self.next_returned() {
             if self.route(ready, Age::Returned) {
@@ -372,7 +376,7 @@ impl<T: Content> Dispatcher<'_, T> {
     /// Dispatches a message or sets the message aside for its key. Returns true if the message was dispatched.
     fn route(&mut self, ready: Ready<T>, age: Age) -> bool {
         let Some(group) = self.group_mut() else { return false };
-        let Some(key) = ready.item.key() else {
+        let Some(key) = ready.item.key().filter(|_| group.order == Order::ByKey) else {
             let Some(consumer) = group.next_consumer() else { return false };
             self.give(consumer, ready, None);
             return true;
@@ -404,7 +408,9 @@ impl<T: Content> Dispatcher<'_, T> {
     fn give_of_key(&mut self, consumer: ConsumerId, ready: Ready<T>, key: u64) {
         let Some(group) = self.group() else { return };
         let is_once = group.options.mode == Mode::AtMostOnce;
-        let is_pipelined = group.consumer(consumer).is_some_and(|known| known.is_pipelined);
+        // Messages that were set aside before ordering was turned off no longer wait for each other.
+        let is_pipelined =
+            group.order == Order::Any || group.consumer(consumer).is_some_and(|known| known.is_pipelined);
         self.give(consumer, ready, (!is_pipelined).then_some(key));
         if (is_once || is_pipelined)
             && let Some(group) = self.group_mut()

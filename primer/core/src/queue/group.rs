@@ -37,7 +37,8 @@ pub enum Order {
 pub struct GroupOptions {
     /// Whether messages are delivered at least once or at most once.
     pub mode: Mode,
-    /// Whether messages with the same key are delivered in order.
+    /// Whether messages with the same key are delivered in order. [`Order::Any`] leaves this to the `by_key` setting of
+    /// the queue or log.
     pub order: Order,
 }
 
@@ -115,7 +116,12 @@ pub(super) const fn rank(priority: u8, position: u64) -> Rank {
 #[derive(Debug)]
 pub(super) struct ConsumerGroup {
     pub(super) name: Box<str>,
+    /// Options that the group was created with.
     pub(super) options: GroupOptions,
+    /// Order in effect. See [`Queue::set_order`](super::Queue::set_order).
+    pub(super) order: Order,
+    /// True while messages are in flight that were dispatched before the group began to keep keys in order.
+    has_unordered_leases: bool,
     /// For each list, the position from which on nothing has been dispatched.
     pub(super) cursors: Vec<u64>,
     pub(super) pending: usize,
@@ -153,6 +159,8 @@ impl ConsumerGroup {
         Self {
             name: name.into(),
             options,
+            order: options.order,
+            has_unordered_leases: false,
             cursors: vec![0; lists],
             pending: 0,
             returned: BTreeMap::new(),
@@ -367,6 +375,21 @@ impl ConsumerGroup {
 
 /// Owners of keys, in a group that keeps keys in order.
 impl ConsumerGroup {
+    pub(super) fn set_order(&mut self, order: Order) {
+        if std::mem::replace(&mut self.order, order) == order {
+            return;
+        }
+        self.has_unordered_leases = order == Order::ByKey;
+        // `keys` also stays when ordering is turned off, because leases, delays and waiting messages refer to it.
+        self.keys.get_or_insert_default();
+    }
+
+    /// Returns true while dispatching must wait, because a message in flight does not block its key.
+    pub(super) fn awaits_unordered_leases(&mut self) -> bool {
+        self.has_unordered_leases &= !self.leases.is_empty();
+        self.has_unordered_leases
+    }
+
     /// Returns the consumer that owns a key, by rendezvous hashing.
     pub(super) fn owner(&self, key: u64) -> Option<ConsumerId> {
         let able = self.consumers.iter().filter(|consumer| consumer.can_own());

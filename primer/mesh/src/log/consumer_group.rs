@@ -170,6 +170,12 @@ impl<A> GroupDispatcher<A> {
         self.waiting.push(Waiting { consumer, wants_records, until_ms, asker });
     }
 
+    /// See [`Dispatcher::set_ordering`].
+    pub fn set_ordering(&mut self, is_by_key: bool, key_of: impl Fn(&Row) -> Option<u64>) {
+        self.dispatcher
+            .set_ordering(is_by_key, |dispatch| key_of(&(dispatch.offset, dispatch.unix_ms, dispatch.record.clone())));
+    }
+
     /// Passes over the records before `next`, of which `missing` are gone.
     pub fn skip(&mut self, next: u64, missing: u64) {
         self.dispatcher.skip_to(next);

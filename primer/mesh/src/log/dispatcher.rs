@@ -33,6 +33,8 @@ pub struct Dispatcher<T> {
     /// Records of the window that wait for their move to the dead letters.
     dead: BTreeMap<u64, DeadRecordReason>,
     deliveries_max: u32,
+    /// True if the log's definition orders this group by key.
+    is_by_key: bool,
     next_lease: u64,
 }
 
@@ -114,6 +116,7 @@ impl<T: Clone> Dispatcher<T> {
             members: BTreeMap::new(),
             dead: BTreeMap::new(),
             deliveries_max: 0,
+            is_by_key: false,
             next_lease: 0,
         }
     }
@@ -123,12 +126,20 @@ impl<T: Clone> Dispatcher<T> {
         self.deliveries_max = deliveries_max;
     }
 
+    /// Applies the ordering settings of the log's definition, also to the records in the window. A group whose
+    /// [`Progress::is_by_key`] is set is always ordered.
+    pub fn set_ordering(&mut self, is_by_key: bool, key_of: impl Fn(&T) -> Option<u64>) {
+        self.is_by_key = is_by_key;
+        for slot in self.window.values_mut() {
+            slot.key = key_of(&slot.record);
+        }
+    }
+
     /// Adds the next record of the log to the window, unless the window is full or the record is acknowledged.
     pub fn offer(&mut self, offset: u64, key: Option<u64>, bytes: usize, record: T) {
         if self.wanted() != Some(offset) {
             return;
         }
-        let key = key.filter(|_| self.progress.is_by_key);
         let attempts = self.tried_before.remove(&offset).unwrap_or_default();
         let slot = Slot { record, bytes, key, attempts, holder: None, due_ms: 0, declined_by: Vec::new() };
         self.window.insert(offset, slot);
@@ -238,13 +249,14 @@ impl<T: Clone> Dispatcher<T> {
         let mut hands = vec![Vec::new(); consumers.len()];
         let turns = consumers.iter().enumerate().map(|(index, consumer)| Turn { consumer: *consumer, index, bytes: 0 });
         let mut turns: VecDeque<Turn> = turns.collect();
+        let is_by_key = self.is_by_key || self.progress.is_by_key;
         let mut keys = BTreeSet::new();
         let mut dispatched = Vec::new();
         for (offset, slot) in &mut self.window {
             if turns.is_empty() {
                 break;
             }
-            let waits_for_key = slot.key.is_some_and(|key| !keys.insert(key));
+            let waits_for_key = is_by_key && slot.key.is_some_and(|key| !keys.insert(key));
             if waits_for_key || slot.holder.is_some() || now_ms < slot.due_ms || self.dead.contains_key(offset) {
                 continue;
             }

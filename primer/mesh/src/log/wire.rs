@@ -377,7 +377,7 @@ pub struct Progress {
     /// True if a record is acknowledged before its delivery.
     #[prost(bool, tag = "4")]
     pub is_at_most_once: bool,
-    /// True if the records of a key are delivered one after another.
+    /// True if the records of a key are delivered one after another, whatever the log's definition says.
     #[prost(bool, tag = "5")]
     pub is_by_key: bool,
     /// Random number of the writer, so that no two writers have equal entries.

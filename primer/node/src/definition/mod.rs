@@ -1,6 +1,7 @@
 //! Definitions of queues: limits, leases, expiry and the policy for messages that no consumer takes. A definition is
 //! JSON in the store and on the command line, and TOML in files. Missing fields have their defaults.
 
+pub(crate) mod change;
 pub(crate) mod setting;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -146,11 +147,11 @@ impl From<KeyOf> for String {
     }
 }
 
-/// Per-group settings for the MQTT consumers of a queue or log. Unset fields are inherited from the queue or log.
+/// Settings for one consumer group of a queue or log. Unset fields are inherited from the queue or log.
 ///
 /// ```
 /// use primer::{Definition, GroupDefinition};
-/// let ten_at_a_time = GroupDefinition { prefetch: Some(10), explicit_ack: Some(true) };
+/// let ten_at_a_time = GroupDefinition { prefetch: Some(10), ..GroupDefinition::default() };
 /// let jobs = Definition { groups: [("billing".to_owned(), ten_at_a_time)].into(), ..Definition::default() };
 /// assert!(jobs.check().is_ok());
 /// ```
@@ -163,13 +164,38 @@ pub struct GroupDefinition {
     /// See [`Definition::explicit_ack`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub explicit_ack: Option<bool>,
+    /// See [`Definition::at_most_once`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at_most_once: Option<bool>,
+    /// See [`Definition::by_key`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by_key: Option<bool>,
 }
 
 impl GroupDefinition {
     /// Returns the settings of the group `name`: those in `groups`, and for the rest these.
     pub(crate) fn for_group(self, groups: &BTreeMap<String, Self>, name: &str) -> Self {
         let own = groups.get(name).copied().unwrap_or_default();
-        Self { prefetch: own.prefetch.or(self.prefetch), explicit_ack: own.explicit_ack.or(self.explicit_ack) }
+        Self {
+            prefetch: own.prefetch.or(self.prefetch),
+            explicit_ack: own.explicit_ack.or(self.explicit_ack),
+            at_most_once: own.at_most_once.or(self.at_most_once),
+            by_key: own.by_key.or(self.by_key),
+        }
+    }
+
+    pub(crate) fn mode(self) -> Mode {
+        if self.at_most_once == Some(true) { Mode::AtMostOnce } else { Mode::AtLeastOnce }
+    }
+
+    /// Returns the options that are stored with a new group. `by_key` is not copied, so that it can change later.
+    pub(crate) fn initial_options(self) -> GroupOptions {
+        GroupOptions { mode: self.mode(), order: Order::Any }
+    }
+
+    /// Returns the options in effect for a group that was created with `stored`.
+    pub(crate) fn effective_options(self, stored: GroupOptions) -> GroupOptions {
+        GroupOptions { order: if self.by_key == Some(true) { Order::ByKey } else { stored.order }, ..stored }
     }
 
     pub(crate) fn needs_explicit_ack(self) -> bool {
@@ -230,7 +256,7 @@ pub struct Definition {
     pub prefetch: Option<u32>,
     /// Require MQTT consumers to publish `ack`, `nack`, `reject` or `extend`. PUBACK then only confirms receipt.
     pub explicit_ack: bool,
-    /// Per-group overrides of `prefetch` and `explicit_ack`, keyed by group name.
+    /// Per-group overrides of `prefetch`, `explicit_ack`, `at_most_once` and `by_key`, keyed by group name.
     pub groups: BTreeMap<String, GroupDefinition>,
     /// How long a group may have no consumers before it is removed, or `never`. Its pending messages are deleted too,
     /// unless another group needs them or no other group exists.
@@ -241,9 +267,9 @@ pub struct Definition {
     pub dedupe_window: Duration,
     /// Default message priority, from 0 to 9.
     pub priority: u8,
-    /// Use at-most-once instead of at-least-once delivery for new groups.
+    /// Use at-most-once instead of at-least-once delivery. Cannot be changed for an existing group.
     pub at_most_once: bool,
-    /// For new groups, deliver messages with the same key in order and to one consumer at a time.
+    /// Deliver messages with the same key in order and to one consumer at a time.
     pub by_key: bool,
     /// Default ordering key: `nothing`, `topic`, `publisher`, or `property:NAME` to use a header.
     pub key: KeyOf,
@@ -390,7 +416,13 @@ impl Definition {
 
     /// Returns the settings for the consumers of a group.
     pub(crate) fn of_group(&self, name: &str) -> GroupDefinition {
-        GroupDefinition { prefetch: self.prefetch, explicit_ack: Some(self.explicit_ack) }.for_group(&self.groups, name)
+        GroupDefinition {
+            prefetch: self.prefetch,
+            explicit_ack: Some(self.explicit_ack),
+            at_most_once: Some(self.at_most_once),
+            by_key: Some(self.by_key),
+        }
+        .for_group(&self.groups, name)
     }
 
     pub(crate) fn redundancy(&self, of_cluster: Redundancy) -> Redundancy {
@@ -422,7 +454,7 @@ impl Definition {
         }
     }
 
-    /// Returns the default options for the queue's consumer groups.
+    /// Returns the options that `at_most_once` and `by_key` describe.
     #[must_use]
     pub const fn group(&self) -> GroupOptions {
         GroupOptions {

@@ -61,9 +61,9 @@ pub struct LogDefinition {
     pub when_blocked: WhenBlocked,
     /// Default ordering key: `nothing`, `topic`, `publisher`, or `property:NAME` to use a header.
     pub key: KeyOf,
-    /// For new groups, deliver records with the same key in order and to one consumer at a time.
+    /// Deliver records with the same key in order and to one consumer at a time.
     pub by_key: bool,
-    /// Use at-most-once instead of at-least-once delivery for new groups.
+    /// Use at-most-once instead of at-least-once delivery. Cannot be changed for an existing group.
     pub at_most_once: bool,
     /// Maximum delivery attempts per group before a record moves to the queue `$dead/$log/NAME`. 0 means unlimited.
     pub max_deliveries: u32,
@@ -77,7 +77,7 @@ pub struct LogDefinition {
     pub prefetch: Option<u32>,
     /// Require MQTT consumers to publish `ack`, `nack`, `reject` or `extend`. PUBACK then only confirms receipt.
     pub explicit_ack: bool,
-    /// Per-group overrides of `prefetch` and `explicit_ack`, keyed by group name.
+    /// Per-group overrides of `prefetch`, `explicit_ack`, `at_most_once` and `by_key`, keyed by group name.
     pub groups: BTreeMap<String, GroupDefinition>,
 }
 
@@ -155,7 +155,15 @@ impl LogDefinition {
 
     /// Returns the settings for the consumers of a group.
     pub(super) fn of_group(&self, name: &str) -> GroupDefinition {
-        GroupDefinition { prefetch: self.prefetch, explicit_ack: Some(self.explicit_ack) }.for_group(&self.groups, name)
+        // A rule's single consumer copies records to the rule's queue in order, and in batches.
+        let by_key = self.by_key && !name.starts_with(name::GROUP_OF_RULE);
+        GroupDefinition {
+            prefetch: self.prefetch,
+            explicit_ack: Some(self.explicit_ack),
+            at_most_once: Some(self.at_most_once),
+            by_key: Some(by_key),
+        }
+        .for_group(&self.groups, name)
     }
 
     /// Returns the definition in a layout. One that this version cannot read removes no records.

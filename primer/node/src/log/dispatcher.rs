@@ -28,6 +28,7 @@ use tokio::{
 };
 
 use super::{
+    definition::LogDefinition,
     error::LogError,
     limits::{PULLS_MAX, TICK},
     logs::Logs,
@@ -50,6 +51,8 @@ struct GroupTask {
     logs: Arc<Logs>,
     log: Arc<SharedLog>,
     machine: GroupDispatcher<Asker>,
+    /// Definition whose ordering settings `machine` has.
+    definition: Option<Arc<LogDefinition>>,
     keys: HashState,
     charge: KeptCharge,
     /// Held while acknowledgements are not committed.
@@ -128,6 +131,7 @@ impl GroupTask {
             logs: Arc::clone(logs),
             log: Arc::clone(log),
             machine,
+            definition: None,
             keys: hash_state(),
             charge: KeptCharge::default(),
             unfinished: None,
@@ -205,12 +209,22 @@ impl GroupTask {
             );
             self.machine.skip(*next, *missing);
         }
-        let definition = self.log.definition();
-        let key_of = |row: &Row| Some(self.keys.hash_one(Record::decode(row.clone())?.key_by(&definition.key)?));
+        let definition = self.follow_definition();
         for row in fetched.into_iter().flatten() {
             let past = self.log.state.lock().past_of(self.machine.group(), &row);
-            self.machine.offer(&row, past, key_of);
+            self.machine.offer(&row, past, |row| key_of(&self.keys, &definition, row));
         }
+    }
+
+    /// Returns the log's current definition, after applying any change to the records in memory.
+    fn follow_definition(&mut self) -> Arc<LogDefinition> {
+        let definition = self.log.definition();
+        if self.definition.as_ref().is_none_or(|applied| !Arc::ptr_eq(applied, &definition)) {
+            let is_by_key = definition.of_group(split_key(self.machine.group()).0).by_key == Some(true);
+            self.machine.set_ordering(is_by_key, |row| key_of(&self.keys, &definition, row));
+            self.definition = Some(Arc::clone(&definition));
+        }
+        definition
     }
 
     fn handle(&mut self, pull: Pull, asker: Asker) {
@@ -233,6 +247,7 @@ impl GroupTask {
         let now_ms = self.logs.clock.now_ms();
         self.machine.expire(now_ms);
         self.bury(now_ms).await;
+        self.follow_definition();
         self.machine.retain_askers(|asker| !asker.is_closed());
         let is_flushing = self.logs.is_flushing.load(Ordering::Relaxed);
         let round = self.machine.dispatch(now_ms, is_flushing);
@@ -305,6 +320,11 @@ impl GroupTask {
         };
         Some((message::Message::new(&Parts { properties: &properties, ..record.message().parts() }), letter, why))
     }
+}
+
+/// Returns the hash of a record's ordering key.
+fn key_of(keys: &HashState, definition: &LogDefinition, row: &Row) -> Option<u64> {
+    Some(keys.hash_one(Record::decode(row.clone())?.key_by(&definition.key)?))
 }
 
 impl Drop for GroupTask {

@@ -11,6 +11,14 @@ pub enum LogError {
     /// The name or definition is invalid.
     #[error(transparent)]
     Definition(#[from] DefinitionError),
+    /// The new definition is valid, but could not take effect on the log in its current state.
+    #[error("cannot change log: {why}")]
+    Conflict {
+        /// Which setting cannot change, and why.
+        why: String,
+        /// What to do instead.
+        hint: Option<String>,
+    },
     /// The message is invalid.
     #[error(transparent)]
     Message(#[from] MessageError),
@@ -67,6 +75,7 @@ impl primer_diagnostic::Hint for LogError {
             Self::BeyondEnd(_) => "use a lower offset; if you meant a date, write it as 2026-12-01",
             Self::NoOffset => "use `latest`, an offset or a timestamp",
             Self::TooManyTopics => "use a narrower topic filter",
+            Self::Conflict { hint, .. } => return hint.clone(),
             Self::Refused(refused) => return refused.hint(),
             Self::Definition(_)
             | Self::Message(_)

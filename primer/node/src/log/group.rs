@@ -177,8 +177,9 @@ impl LogGroup {
         let definition = log.definition();
         let known = log.state.lock().status().groups.into_iter().find(|group| group.name == self.key());
         let progress = known.and_then(|group| Progress::decode(group.progress).ok());
-        let is_at_most_once = progress.map_or(definition.at_most_once, |progress| progress.is_at_most_once);
-        !is_at_most_once && !definition.of_group(&self.name).needs_explicit_ack()
+        let settings = definition.of_group(&self.name);
+        let is_at_most_once = progress.map_or(settings.mode() == Mode::AtMostOnce, |progress| progress.is_at_most_once);
+        !is_at_most_once && !settings.needs_explicit_ack()
     }
 
     fn check(&self, tenant: TenantId) -> Result<(), LogError> {
@@ -233,8 +234,8 @@ impl LogGroup {
         let definition = log.definition();
         let end = self.logs.status(log).await?.end;
         let next = next.min(end);
-        let is_at_most_once = self.options.map_or(definition.at_most_once, |options| options.mode == Mode::AtMostOnce);
-        let is_by_key = self.options.map_or(definition.by_key, |options| options.order == Order::ByKey);
+        let options = self.options.unwrap_or_else(|| definition.of_group(&self.name).initial_options());
+        let (is_at_most_once, is_by_key) = (options.mode == Mode::AtMostOnce, options.order == Order::ByKey);
         Ok(Progress { next, is_at_most_once, is_by_key, writer: random(), replays_below: end, ..Progress::default() })
     }
 }

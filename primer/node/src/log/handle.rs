@@ -4,20 +4,27 @@ use std::sync::Arc;
 
 use primer_core::{
     address::{LOG, Start},
+    queue::Mode,
     topic,
 };
 use primer_mesh::log::{
     Amendment,
+    consumer_group::split_key,
     last_index::Topics,
     provisional::SeenRecords,
-    wire::{Append, ClosedRange},
+    wire::{Append, ClosedRange, Message as _, Progress},
 };
 
 use super::{
     appender::Appending, bookmark::Bookmark, definition::LogDefinition, error::LogError, group::LogGroup,
     host::LogHost, info::LogInfo, limits::LAST_PAGE_BYTES, logs::Logs, maintenance, reader::Reader, record::Record,
 };
-use crate::{definition::DefinitionError, message::Message, services::Handle, store::Patience};
+use crate::{
+    definition::{DefinitionError, change},
+    message::Message,
+    services::Handle,
+    store::Patience,
+};
 
 /// A handle to a log, an ordered sequence of records that any number of readers can replay. Cheap to clone.
 ///
@@ -346,14 +353,42 @@ impl Log {
 
 /// Administration and recovery.
 impl Log {
-    /// Replaces the log's definition.
+    /// Checks that a definition is valid and would take effect on this log, without changing anything.
     ///
     /// # Errors
-    /// Returns an error if the definition is invalid or a majority of the voters is unreachable.
+    /// Returns an error if the definition is invalid, or would change `at_most_once` for an existing group.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn check_redefine(&self, new: &LogDefinition) -> Result<(), LogError> {
+        new.check(&self.name)?;
+        let log = self.logs().find(&self.name).await?;
+        let old = log.definition();
+        let changes_mode = |group: &String| old.of_group(group).mode() != new.of_group(group).mode();
+        // Other changes must remain possible while the replicas, which know the groups, are unreachable.
+        if old.at_most_once == new.at_most_once && !old.groups.keys().chain(new.groups.keys()).any(changes_mode) {
+            return Ok(());
+        }
+        for group in self.logs().status(&log).await?.groups {
+            let is_at_most_once = Progress::decode(&*group.progress).is_ok_and(|progress| progress.is_at_most_once);
+            let mode = if is_at_most_once { Mode::AtMostOnce } else { Mode::AtLeastOnce };
+            let name = split_key(&group.name).0;
+            change::check_group(name, mode, old.of_group(name), new.of_group(name))
+                .map_err(|error| LogError::Conflict { why: error.message, hint: error.hint })?;
+        }
+        Ok(())
+    }
+
+    /// Replaces the log's definition. The new settings also apply to existing records, groups and consumers.
+    ///
+    /// # Errors
+    /// Returns an error if [`check_redefine`](Self::check_redefine) does, or if a majority of the voters is
+    /// unreachable.
     ///
     /// # Cancel safety
     /// If the future is dropped, the change may still be applied.
     pub async fn redefine(&self, definition: &LogDefinition) -> Result<(), LogError> {
+        self.check_redefine(definition).await?;
         let layout = definition.layout(self.logs().find(&self.name).await?.id, &self.name)?;
         self.logs().check_room(&layout)?;
         self.logs().amend(Amendment::Alter(layout)).await

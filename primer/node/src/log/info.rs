@@ -142,13 +142,13 @@ impl LogInfo {
                 .map(|incarnation| ReplicaInfo::of(host, *incarnation, status_of(*incarnation)))
                 .collect(),
             dead_letters: dead_letters as u64,
-            groups: status.groups.iter().map(|group| LogGroupInfo::of(group, status)).collect(),
+            groups: status.groups.iter().map(|group| LogGroupInfo::of(group, status, &log.definition())).collect(),
         }
     }
 }
 
 impl LogGroupInfo {
-    fn of(group: &GroupStatus, status: &Status) -> Self {
+    fn of(group: &GroupStatus, status: &Status, definition: &LogDefinition) -> Self {
         let progress = Progress::decode(&*group.progress).unwrap_or_default();
         let lag = status.count(progress.next.max(status.first), status.end) + progress.pending.len() as u64;
         let (name, topic) = split_key(&group.name);
@@ -159,7 +159,7 @@ impl LogGroupInfo {
             lag,
             consumers: group.consumers,
             at_most_once: progress.is_at_most_once,
-            by_key: progress.is_by_key,
+            by_key: progress.is_by_key || definition.of_group(name).by_key == Some(true),
         }
     }
 }

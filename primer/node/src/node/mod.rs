@@ -114,12 +114,24 @@ impl Node {
     /// Creates a queue with the given definition. If it already exists with the same definition, returns that queue.
     ///
     /// # Errors
-    /// Returns an error if the name or definition is invalid, the queue exists with a different definition, or the
-    /// queue limit has been reached.
+    /// Returns an error if the name or definition is invalid, the queue exists with a different definition, the
+    /// definition conflicts with a group that is already waiting for the queue, or the queue limit has been reached.
     pub fn create_queue(&self, name: &str, definition: Definition) -> Result<Queue, QueueError> {
+        if self.parts.queues.registry.get(name).is_some_and(|queue| !queue.is_known()) {
+            self.check_queue(name, &definition)?;
+        }
         let queue = Queue::new(self.clone(), self.parts.queues.registry.make(&self.parts.queues, name, definition)?);
         definitions::share(&self.parts.queues, name, &queue.definition());
         Ok(queue)
+    }
+
+    /// Checks that the named queue, which need not exist yet, can be given this definition. Changes nothing.
+    ///
+    /// # Errors
+    /// Returns an error if the definition is invalid, or the queue is a system queue such as `$delayed`. Returns
+    /// [`QueueError::Conflict`] if the change could not take effect, such as `at_most_once` for an existing group.
+    pub fn check_queue(&self, name: &str, definition: &Definition) -> Result<(), QueueError> {
+        self.parts.queues.registry.check_change(name, definition)
     }
 
     /// Returns the named queue, or `None` if it does not exist.

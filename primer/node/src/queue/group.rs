@@ -99,7 +99,7 @@ impl Group {
         let (group, name, options) = state.machine.groups().find(is_it)?;
         Some(GroupInfo {
             name: name.to_owned(),
-            options,
+            options: state.definition.of_group(name).effective_options(options),
             stats: state.group_stats(name, state.machine.group_stats(group)),
         })
     }

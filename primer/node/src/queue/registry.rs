@@ -25,7 +25,10 @@ use super::{
     state::QueueState,
 };
 use crate::{
-    definition::{Definition, DefinitionError, Patterns},
+    definition::{
+        Definition, DefinitionError, Patterns,
+        change::{self, QueueUsage},
+    },
     queue::queues::Queues,
     store::Change,
 };
@@ -59,6 +62,16 @@ pub enum QueueError {
         /// Which field is invalid, and why.
         why: DefinitionError,
     },
+    /// The new definition is valid, but could not take effect on the queue in its current state.
+    #[error("cannot change queue {name:?}: {why}")]
+    Conflict {
+        /// Name of the queue.
+        name: String,
+        /// Which setting cannot change, and why.
+        why: String,
+        /// What to do instead.
+        hint: Option<String>,
+    },
     /// The queue already exists with a different definition.
     #[error("queue {0:?} already exists with a different definition")]
     Exists(String),
@@ -78,6 +91,9 @@ pub enum QueueError {
 
 impl primer_diagnostic::Hint for QueueError {
     fn hint(&self) -> Option<String> {
+        if let Self::Conflict { hint, .. } = self {
+            return hint.clone();
+        }
         matches!(self, Self::OutOfReach(_))
             .then(|| "check `primer cluster status`, then inspect the queue before retrying".to_owned())
     }
@@ -239,6 +255,29 @@ impl Registry {
         Ok(shared_queue)
     }
 
+    /// Checks that a definition is valid, and would take effect on the queue with this name, if there is one. That
+    /// includes a queue that is not listed yet because it only has consumers.
+    pub(crate) fn check_change(&self, name: &str, new: &Definition) -> Result<(), QueueError> {
+        if name::is_internal(name) {
+            return Err(QueueError::Name { name: name.to_owned(), why: NameError::Reserved });
+        }
+        check_definition(name, new)?;
+        let Some(shared_queue) = self.get(name) else { return Ok(()) };
+        let state = shared_queue.state.lock();
+        let usage = QueueUsage {
+            name,
+            messages: state.messages(),
+            is_replicated: state.replicated.is_some(),
+            is_on_disk: state.kept.is_some(),
+            groups: state.machine.groups().map(|(_, group, options)| (group, options.mode)).collect(),
+        };
+        change::check_queue(&state.definition, new, &usage).map_err(|error| QueueError::Conflict {
+            name: name.to_owned(),
+            why: error.message,
+            hint: error.hint,
+        })
+    }
+
     /// Replaces the definition of a queue. Its messages stay.
     pub(crate) fn redefine(
         &self,
@@ -377,7 +416,7 @@ impl Registry {
             let is_disposable = |group: &str, options: GroupOptions| {
                 // Each of the creator's queues holds one reference, and the creator holds another.
                 let has_many = |(creator, _): &(Arc<_>, _)| Arc::strong_count(creator) > QUEUES_PER_CREATOR + 1;
-                let is_plain = options == state.definition.group();
+                let is_plain = options == state.definition.of_group(group).initial_options();
                 group == name::DEFAULT_GROUP || is_plain && state.begun_by.as_ref().is_some_and(has_many)
             };
             // With several groups, the first one to return would consume the messages that the others need.

@@ -232,6 +232,7 @@ fn restore_one(
     shared_queue.with(queues, |state, now_ms| {
         machine.set_terms(*state.machine.terms());
         state.machine = machine;
+        state.update_group_order();
         let mut kept = StoredQueue::new(kept_id, next);
         for (group, FoundGroup { id: queue, .. }, known) in groups() {
             kept.groups.insert(group, *queue);

@@ -323,7 +323,7 @@ impl SharedQueue {
         tenant: TenantId,
     ) -> Option<GroupId> {
         self.with(queues, |state, _| {
-            let options = options.unwrap_or_else(|| state.definition.group());
+            let options = options.unwrap_or_else(|| state.definition.of_group(name).initial_options());
             let needs_place = name != DEFAULT_GROUP && state.machine.groups().all(|(_, known, _)| known != name);
             if needs_place && state.has_share_of_groups(tenant) {
                 state.remove_unused_group(&self.name, queues.services.clock.steady_time(), Some(tenant))?;
@@ -341,6 +341,7 @@ impl SharedQueue {
                 if tenant != TenantId::NOBODY {
                     state.group_creators.insert(group, tenant);
                 }
+                state.update_group_order();
                 state.keep_group(queues, group, name, options, from);
                 state.share_group(queues, group);
                 if from_now && let Some(replicated) = &mut state.replicated {

@@ -313,11 +313,23 @@ impl QueueState {
     pub(crate) fn set_definition(&mut self, definition: Definition, is_dead: bool) {
         self.machine.set_terms(definition.terms(is_dead));
         self.definition = Arc::new(definition);
+        self.update_group_order();
         for ((group, consumer), inbox) in self.inboxes.clone() {
             let has_credit = self.machine.credit(group, consumer).is_some_and(|(credit, _)| credit.messages > 0);
             if has_credit && !inbox.is_proxy {
                 self.fit_consumer(group, consumer, &inbox);
             }
+        }
+    }
+
+    /// Applies `by_key` to all groups. Call this when the definition changes or a group is added.
+    pub(crate) fn update_group_order(&mut self) {
+        let groups = self.machine.groups();
+        let orders: Vec<_> = groups
+            .map(|(group, name, options)| (group, self.definition.of_group(name).effective_options(options).order))
+            .collect();
+        for (group, order) in orders {
+            self.machine.set_order(group, order);
         }
     }
 
@@ -498,7 +510,10 @@ impl QueueState {
         let read_options = |bytes: &[u8]| record::GroupRecord::read(bytes).unwrap_or_default().options();
         for change in replicated.apply(&mut self.machine, changes, read_options) {
             match change {
-                GroupChange::Added { group, name, options } => self.keep_group(queues, group, &name, options, 0),
+                GroupChange::Added { group, name, options } => {
+                    self.update_group_order();
+                    self.keep_group(queues, group, &name, options, 0);
+                }
                 GroupChange::Removed { group, is_deleted } => {
                     for (_, inbox) in self.inboxes.iter().filter(|((of, _), _)| *of == group) {
                         inbox.is_deleted.store(is_deleted, Ordering::Relaxed);

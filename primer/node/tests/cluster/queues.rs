@@ -76,6 +76,18 @@ async fn a_key_has_one_message_in_flight_in_the_whole_cluster() {
 }
 
 #[tokio::test]
+async fn by_key_set_on_follower_applies_to_existing_group() {
+    let [leader, away] = pair(Definition::default()).await;
+    let mut worker = away.consume(10).unwrap();
+    away.backend().known_everywhere().unwrap().wait().await.unwrap();
+    away.redefine(Definition { by_key: true, key: KeyOf::Topic, ..Definition::default() }).unwrap();
+    until("the leader has the new definition", || leader.definition().by_key).await;
+    leader.push_all(&["a1", "a2", "b1"].map(|text| Message::new(text).topic(&text[..1]))).await;
+    let first = next(&mut worker).await;
+    assert_eq!((first.text(), next(&mut worker).await.text()), (Some("a1"), Some("b1")));
+}
+
+#[tokio::test]
 async fn a_call_is_answered_from_another_node() {
     let queues = pair(Definition::default()).await;
     for at in 0..2 {

@@ -126,19 +126,12 @@ fn command(client: &mut Client, command: &serde_json::Value) -> serde_json::Valu
 /// Creates the queue, its groups, and the session of a plain subscriber.
 fn prepare(broker: &Broker) {
     let mut client = Client::v5(broker.addr(), "operator");
-    // A new group takes its options from the current definition of the queue.
-    for (is_first, group, at_most_once, by_key) in [
-        (true, "a", false, false),
-        (false, "b", false, false),
-        (false, "keys", false, true),
-        (false, "once", true, false),
-    ] {
-        let definition = json!({
-            "bind": ["bound/+", "shared/+"], "key": "publisher", "max_deliveries": 50, "at_most_once": at_most_once,
-            "by_key": by_key,
-        });
-        let name = if is_first { "createQueue" } else { "updateQueue" };
-        command(&mut client, &json!({"command": name, "name": "jobs", "definition": definition}));
+    let definition = json!({
+        "bind": ["bound/+", "shared/+"], "key": "publisher", "max_deliveries": 50,
+        "groups": {"keys": {"by_key": true}, "once": {"at_most_once": true}},
+    });
+    command(&mut client, &json!({"command": "createQueue", "name": "jobs", "definition": definition}));
+    for group in ["a", "b", "keys", "once"] {
         client.subscribe(&format!("$share/{group}/$queue/jobs"), 1);
         client.unsubscribe(&format!("$share/{group}/$queue/jobs"));
     }

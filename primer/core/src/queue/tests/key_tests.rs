@@ -254,3 +254,35 @@ fn a_pipelined_consumer_holds_several_of_a_key_and_gets_them_back_in_order() {
     }
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1, 2, 3]);
 }
+
+#[test]
+fn enabling_order_waits_for_messages_in_flight() {
+    let (mut queue, group) = grouped(TERMS, GroupOptions::default());
+    queue.attach(group, Credit { lease_ms: None, ..credit(10) }).unwrap();
+    push(&mut queue, keyed(0, 7));
+    push(&mut queue, keyed(1, 7));
+    let unordered = dispatch(&mut queue, 0);
+    assert_eq!(ids(&unordered), [0, 1]);
+    queue.set_order(group, Order::ByKey);
+    push(&mut queue, keyed(2, 7));
+    push(&mut queue, keyed(3, 7));
+    unordered[1].ack(&mut queue);
+    assert!(dispatch(&mut queue, 0).is_empty());
+    unordered[0].ack(&mut queue);
+    assert_eq!(ids(&dispatch(&mut queue, 0)), [2]);
+}
+
+#[test]
+fn disabling_order_releases_waiting_messages() {
+    let (mut queue, group) = by_key();
+    queue.attach(group, Credit { lease_ms: None, ..credit(10) }).unwrap();
+    for id in 0..3 {
+        push(&mut queue, keyed(id, 7));
+    }
+    let first = dispatch(&mut queue, 0);
+    assert_eq!(ids(&first), [0]);
+    queue.set_order(group, Order::Any);
+    first[0].ack(&mut queue);
+    push(&mut queue, keyed(3, 7));
+    assert_eq!(ids(&dispatch(&mut queue, 0)), [1, 2, 3]);
+}

@@ -251,7 +251,7 @@ impl QueueBackend<'_> {
     pub fn relies_on_puback(self, group: &str) -> bool {
         let state = self.queue.shared_queue.state.lock();
         let known = state.machine.groups().find(|(_, name, _)| *name == group);
-        let options = known.map_or_else(|| state.definition.group(), |(.., options)| options);
+        let options = known.map_or_else(|| state.definition.of_group(group).initial_options(), |(.., options)| options);
         options.mode == Mode::AtLeastOnce && !state.definition.of_group(group).needs_explicit_ack()
     }
 }

@@ -48,15 +48,15 @@ impl Catalog for QueueCatalog {
             let definition: Option<Definition> = value.as_ref().map(parse_definition).transpose()?;
             if name::is_pattern(name) {
                 patterns.set(name, definition);
-            } else if let Some((queue, definition)) = self.0.find_queue(name).zip(definition) {
-                queue.check_change(&definition)?;
+            } else if let Some(definition) = definition {
+                self.0.check_queue(name, &definition)?;
             }
         }
         for queue in self.0.queues(None, usize::MAX).iter().filter(|queue| !queue.shared_queue.state.lock().is_own) {
             let (definition, _) = patterns.of(queue.name());
             let gets_own = matches!(changes.get(&DefinitionKind::Queue.key(queue.name())), Some(Some(_)));
             if definition != *queue.definition() && !gets_own {
-                queue.check_change(&definition)?;
+                self.0.check_queue(queue.name(), &definition)?;
             }
         }
         Ok(())

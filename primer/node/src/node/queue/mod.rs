@@ -35,7 +35,7 @@ use self::{backend::QueueBackend, leader_answer::AtLeader, leader_queries::CALL,
 use super::Node;
 use crate::{
     cluster::{Cluster, Confirmation, NoReply, NodeId},
-    definition::{Definition, DefinitionError},
+    definition::Definition,
     drops::reason_of,
     limits::QUERY_TIMEOUT,
     message::{
@@ -154,33 +154,15 @@ impl Queue {
         self.shared_queue.definition()
     }
 
-    /// Replaces the queue's definition. Messages, groups and consumers are not affected.
+    /// Replaces the queue's definition. The new settings also apply to existing groups and consumers. Messages that are
+    /// already in the queue keep their expiry time, priority and key.
     ///
     /// # Errors
-    /// Returns an error if the definition is invalid, the queue was deleted or is a system queue such as `$delayed`, or
-    /// the change would make a non-empty replicated queue local.
+    /// Returns an error if the queue was deleted, or if [`Node::check_queue`] rejects the definition.
     pub fn redefine(&self, definition: Definition) -> Result<(), QueueError> {
-        self.check_change(&definition)?;
+        self.node.check_queue(self.name(), &definition)?;
         self.node.parts.queues.registry.redefine(&self.node.parts.queues, &self.shared_queue, definition)?;
         definitions::share(&self.node.parts.queues, self.name(), &self.definition());
-        Ok(())
-    }
-
-    /// Checks that the queue can switch to a definition in its current state.
-    fn check_change(&self, definition: &Definition) -> Result<(), QueueError> {
-        if name::is_internal(self.name()) {
-            return Err(QueueError::Name { name: self.name().to_owned(), why: name::NameError::Reserved });
-        }
-        let state = self.shared_queue.state.lock();
-        let has_copies = state.replicated.is_some() && state.messages() > 0;
-        drop(state);
-        if definition.local && has_copies {
-            let why = DefinitionError {
-                field: "local",
-                why: "a replicated queue must be empty before it can be made local".to_owned(),
-            };
-            return Err(QueueError::Definition { name: self.name().to_owned(), why });
-        }
         Ok(())
     }
 
@@ -190,7 +172,7 @@ impl Queue {
         let state = self.shared_queue.state.lock();
         let groups = state.machine.groups().map(|(group, name, options)| GroupInfo {
             name: name.to_owned(),
-            options,
+            options: state.definition.of_group(name).effective_options(options),
             stats: state.group_stats(name, state.machine.group_stats(group)),
         });
         QueueInfo {
