@@ -646,7 +646,7 @@ fn every_key_declares_its_reload_behavior() {
     ];
     let immediate = immediate.iter().flat_map(|(table, keys)| keys.split(' ').map(move |key| format!("{table}.{key}")));
     let unmarked = crate::schema::named_keys().filter(|(_, key)| key.is_live && key.reload_note.is_none());
-    let unmarked: std::collections::BTreeSet<String> = unmarked.map(|(name, _)| name).collect();
+    let unmarked: BTreeSet<String> = unmarked.map(|(name, _)| name).collect();
     assert_eq!(unmarked, immediate.collect());
 }
 

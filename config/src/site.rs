@@ -78,7 +78,8 @@ pub struct SiteFile {
 pub fn load(file: &Path, variables: &BTreeMap<String, String>, machine: &dyn Machine) -> Result<SiteFile, Faults> {
     let mut problems = Problems::default();
     let mut layers = Layers::default();
-    layers::read_file(file, &Origin::Default, variables::Scope { variables, machine }, &mut problems, &mut layers);
+    let scope = variables::Scope { variables, machine, used: &std::cell::RefCell::default() };
+    layers::read_file(file, &Origin::Default, scope, &mut problems, &mut layers);
     if !problems.faults.is_empty() {
         return Err(Faults(problems.faults));
     }

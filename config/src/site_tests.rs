@@ -16,10 +16,10 @@ fn variables_expand_in_keys_and_values() {
         node.name = "${SITE}-1"
         mqtt.max_qos = "${QOS:-1}"
         [queues."${SITE}/jobs"]
-        bind = ["${node.name}/${HOSTNAME}/${file:line.txt}", "$${SITE}"]
+        bind = ["${node.name}/${HOSTNAME}/${file:line.txt}", "a/$${SITE}"]
     "#;
     let machine = with(text).variable("SITE", "oslo").file("line.txt", "line-7\n");
-    let expected = json!({"bind": ["oslo-1/gateway/line-7", "${SITE}"]});
+    let expected = json!({"bind": ["oslo-1/gateway/line-7", "a/${SITE}"]});
     assert_eq!(definitions_of(&machine).unwrap()[r#"queues."oslo/jobs""#], expected);
     assert_eq!(machine.load(&Flags::default()).unwrap().broker.protocol.qos_max as u8, 1);
 }

@@ -181,6 +181,8 @@ pub struct Script {
     pub versions: Vec<ScriptVersion>,
     /// Error from the most recent attempt to load the script.
     pub error: Option<String>,
+    /// File that defines the script, and its node if that is another one. Commands cannot change such a script.
+    pub file: Option<String>,
 }
 
 /// Version of a script.

@@ -129,10 +129,21 @@ play({
     await tab.shows(/format_time\(time_ms, format, zone\)/);
     await tab.picture('try-a-message', 900);
     await tab.audit('typed message');
-    await tab.press('Apply');
-    await tab.shows(/version 2 is active/);
+    await tab.shows(/This script is defined in \S*heat.rhai/);
+    await tab.page.getByRole('button', { name: 'Apply', exact: true }).waitFor({ state: 'detached' });
+    await tab.press('Discard changes');
+  },
+  async 'a script without a file can be applied and rolled back'() {
+    await tab.go('rules?name=extra.rhai');
+    for (const version of [1, 2]) {
+      await tab.page.getByLabel('Script', { exact: true }).fill(`rule("extra", "extra/${version}", |msg| ok);`);
+      await tab.press('Apply');
+      await tab.shows(new RegExp(`version ${version} is active`));
+    }
     await tab.press('Activate');
-    await tab.shows(/version 1 is active.*> 80/);
+    await tab.shows(/version 1 is active.*extra\/1/);
+    await tab.press('Delete');
+    await tab.shows(/not active/);
   },
   async 'a worker that takes 1.4 of 2 messages a second is not called steady'() {
     await tab.go('queues?name=labels');

@@ -45,6 +45,9 @@ pub(super) fn table(name: &str) -> Diagnostic {
 
 /// Returns the message for an unknown key of a table.
 pub(super) fn key(table: &str, name: &str) -> Diagnostic {
+    if name == "include" {
+        return hinted("only valid at the top level", "move this line above the first table");
+    }
     let own = section(table).map_or(&[][..], |section| &section.keys);
     if let Some(meant) = nearest(name, own.iter().map(|key| key.name)) {
         return did_you_mean("unknown setting", format!("{table}.{meant}"));

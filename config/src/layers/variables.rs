@@ -2,7 +2,11 @@
 //!
 //! Expansion runs after parsing, so a value needs no quoting and cannot add settings.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use primer_diagnostic::Diagnostic;
 use toml::{
@@ -30,6 +34,8 @@ pub(crate) struct Scope<'a> {
     /// Environment variables and built-in variables.
     pub(crate) variables: &'a BTreeMap<String, String>,
     pub(crate) machine: &'a dyn Machine,
+    /// Collects the names of the variables whose values were used.
+    pub(crate) used: &'a RefCell<BTreeSet<String>>,
 }
 
 /// Expands the variables in one file.
@@ -112,9 +118,12 @@ impl Expander<'_> {
         let (name, default) = reference.split_once(":-").map_or((reference, None), |(name, it)| (name, Some(it)));
         // An empty value is usually a provisioning mistake, and would give every gateway the same topic.
         let value = self.scope.variables.get(name).map(String::as_str).filter(|value| !value.is_empty());
+        self.scope.used.borrow_mut().extend(value.map(|_| name.to_owned()));
         value.or(default).map(str::to_owned).ok_or_else(|| {
             let hint = if LOGIN_PLACEHOLDERS.contains(&name) {
                 "in ACL rules, use %u for the username and %c for the client ID".to_owned()
+            } else if name.to_lowercase().starts_with("node") {
+                format!("set it in the environment, or use `${{{NODE_NAME}}}` for the name of the node")
             } else {
                 format!("set it in the environment, or add a default as in `${{{name}:-VALUE}}`")
             };

@@ -8,7 +8,8 @@ mod login;
 mod memory;
 
 use std::{
-    collections::BTreeMap,
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -120,6 +121,8 @@ pub struct Settings {
     pub http: http::Http,
     /// Values of the built-in variables.
     pub variables: BTreeMap<String, String>,
+    /// Names of the variables that the files have used.
+    pub used_variables: BTreeSet<String>,
     /// Problems that do not make the configuration invalid.
     pub warnings: Vec<Problem>,
     /// Effective value and origin of each key.
@@ -162,11 +165,12 @@ impl Loaded<'_> {
 /// # Errors
 /// All faults, each in one line with its place.
 pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn Machine) -> Result<Settings, Faults> {
+    let used = RefCell::default();
     let read = |node_name: &str| {
         let mut variables = environment.clone();
         variables.insert(NODE_NAME.to_owned(), node_name.to_owned());
         let mut problems = Problems::default();
-        let layers = layers::read(flags, Scope { variables: &variables, machine }, &mut problems);
+        let layers = layers::read(flags, Scope { variables: &variables, machine, used: &used }, &mut problems);
         (Effective::new(layers, &mut problems), problems)
     };
     // Files can refer to the node name, which any layer can set, so a first pass finds that name.
@@ -205,6 +209,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
         log: Log { level: tables.log.level.name().to_owned(), is_json: tables.log.format == LogFormat::Json },
         http: http::options(loaded),
         variables: [(HOSTNAME.to_owned(), host_name), (NODE_NAME.to_owned(), node_name)].into(),
+        used_variables: used.take(),
         warnings: problems.warnings,
         effective,
     })

@@ -3,14 +3,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write,
-    pin::Pin,
     sync::Arc,
 };
 
 use primer::internal::frontend::{
-    Author, Catalog, CatalogChanges, CommandError, DefinitionKey, DefinitionKind, Definitions, parse_definition,
+    Author, Catalog, CatalogChanges, CatalogFuture, DefinitionKey, DefinitionKind, Definitions, parse_definition,
 };
 use primer_access::device_secret::looks_like_secret;
+use primer_broker::bridging::Bridging;
 use primer_devices::registration::{Registration, SecretHash, Stage};
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
@@ -93,7 +93,7 @@ fn parse_hash(hex: &str) -> Option<SecretHash> {
     Vec::from_iter(pairs.iter().map(|[high, low]| high << 4 | low)).try_into().ok().map(SecretHash)
 }
 
-pub(crate) struct DeviceCatalog(pub(crate) Arc<Service>);
+pub(crate) struct DeviceCatalog(pub(crate) Arc<Service>, pub(crate) Bridging);
 
 impl Catalog for DeviceCatalog {
     fn kinds(&self) -> &'static [DefinitionKind] {
@@ -121,6 +121,11 @@ impl Catalog for DeviceCatalog {
     }
 
     fn check(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
+        // A registration is a single row, so writing it now would erase a secret that only the cluster knows.
+        if !self.1.has_accounts() {
+            return Err(Diagnostic::new("this node has not received the cluster's devices yet")
+                .with_hint("try again when `primer health` succeeds"));
+        }
         let stored = self.list();
         if changes.iter().any(|(key, value)| value.is_some() && !stored.contains_key(key)) {
             self.0.registry.check_room()?;
@@ -139,11 +144,14 @@ impl Catalog for DeviceCatalog {
 
     fn store(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
         let now_s = self.0.host.node().backend().clock().unix_ms() / 1_000;
-        // Removals come first, because a renamed device keeps its secret, which is the key of an index.
-        let (removed, defined): (Vec<_>, Vec<_>) = changes.iter().partition(|(_, value)| value.is_none());
-        for (key, value) in removed.into_iter().chain(defined) {
+        for (key, value) in changes {
             self.0.registry.update(&key.name, |known| {
-                let Some(value) = value else { return Ok::<_, Diagnostic>(None) };
+                let Some(value) = value else {
+                    // The row stays, because other nodes discard the session of a device whose row is deleted.
+                    let Some(Registration { revision, created_s, .. }) = known else { return Ok(None) };
+                    let mut revoked = Registration { revision, created_s, ..Registration::default() };
+                    return renew(&mut revoked, false).map(|_| Some(revoked));
+                };
                 let before = known.filter(|known| known.stage != Stage::Pending);
                 let base =
                     before.clone().unwrap_or_else(|| Registration { created_s: now_s, ..Registration::default() });
@@ -153,14 +161,14 @@ impl Catalog for DeviceCatalog {
                     after.stage = Stage::Active;
                     renew(&mut after, false)?;
                 }
-                Ok(Some(after))
+                Ok::<_, Diagnostic>(Some(after))
             })?;
         }
         self.0.saver.hurry();
         Ok(())
     }
 
-    fn flush(&self) -> Pin<Box<dyn Future<Output = Result<(), CommandError>> + Send + '_>> {
+    fn flush<'c>(&'c self, _: &'c CatalogChanges) -> CatalogFuture<'c> {
         Box::pin(saved(&self.0))
     }
 }

@@ -67,8 +67,8 @@ impl DeviceRegistry {
 
     /// Returns the catalog of registered devices.
     #[must_use]
-    pub fn catalog(&self) -> Arc<dyn primer::internal::frontend::Catalog> {
-        Arc::new(catalog::DeviceCatalog(Arc::clone(&self.service)))
+    pub fn catalog(&self, bridging: &Bridging) -> Arc<dyn primer::internal::frontend::Catalog> {
+        Arc::new(catalog::DeviceCatalog(Arc::clone(&self.service), bridging.clone()))
     }
 
     /// Changes [`RegistryOptions::remembered_max`] and [`RegistryOptions::grace`]. The other options are fixed at the

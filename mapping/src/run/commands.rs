@@ -11,6 +11,7 @@ use primer_core::topic;
 use super::{
     Shared,
     active::{Candidate, ScriptRequest, Switched},
+    catalog::key_of,
     cluster_history, cluster_state, cluster_stats, cluster_trace,
     diff::Trial,
     directory, history,
@@ -61,7 +62,7 @@ pub(super) async fn beside<R: Send + 'static>(
 
 /// Activates a single candidate and waits until the change is durable.
 async fn switch(shared: &Arc<Shared>, one: Candidate) -> Result<Switched, CommandError> {
-    shared.node.backend().definition_files().check_unmanaged(&super::catalog::key_of(&one.name))?;
+    shared.node.backend().definition_files().check_unmanaged(&key_of(&one.name))?;
     let switched = beside(shared, move |shared| shared.active.lock().switch(shared, vec![one])).await?;
     if let Some((_, why)) = switched.failed.first() {
         return Err(why.clone().into());
@@ -166,7 +167,8 @@ async fn list(shared: Arc<Shared>, request: ListRules) -> Result<RuleList, Comma
         let table_errors = shared.table_errors.lock().iter().map(|(file, why)| format!("{file}: {why}")).collect();
         let active = shared.active.lock();
         let warnings = active.ruleset.warnings().iter().map(ToString::to_string).collect();
-        let scripts = active.library.view();
+        let files = shared.node.backend().definition_files();
+        let scripts = active.library.view(|name| files.containing(&key_of(name)).first().map(ToString::to_string));
         RuleList { rules, scripts, tables: shared.lookups.names(), table_errors, warnings, directory, missing }
     };
     beside(&shared, complete).await

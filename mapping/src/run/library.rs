@@ -208,7 +208,7 @@ impl Library {
     }
 
     /// Returns all scripts with their versions.
-    pub(crate) fn view(&self) -> Vec<commands::Script> {
+    pub(crate) fn view(&self, file_of: impl Fn(&str) -> Option<String>) -> Vec<commands::Script> {
         let version = |version: &Version| ScriptVersion {
             version: version.number,
             from: if version.from == From::File { "file" } else { "applied" }.to_owned(),
@@ -220,6 +220,7 @@ impl Library {
             active: script.status.active,
             versions: script.versions.iter().map(version).collect(),
             error: script.status.error.clone(),
+            file: file_of(name),
         });
         all.collect()
     }

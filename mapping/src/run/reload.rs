@@ -44,7 +44,7 @@ pub(crate) fn if_changed(shared: &Arc<Shared>) -> Reloaded {
     now(shared, false)
 }
 
-/// Reads the directory. With `again`, unchanged scripts with errors are tried again.
+/// Reads the directory. With `again`, an unchanged file is also applied if it failed to load or another node replaced it.
 pub(crate) fn now(shared: &Arc<Shared>, again: bool) -> Reloaded {
     let (texts, directory) = {
         let mut folder = shared.folder.lock();
@@ -106,15 +106,16 @@ fn take_in(shared: &Arc<Shared>, directory: &Path, mut texts: Texts, again: bool
     let mut candidates = Vec::new();
     for name in active.library.files().into_iter().filter(|name| !texts.contains_key(name)) {
         active.forget_file(&name);
-        // Another file, on any node, may still define the script.
-        if files.containing(&key_of(&name)).is_empty() {
+        // The script may have moved to this node's configuration.
+        if files.containing(&key_of(&name)).iter().all(|file| file.node.is_some()) {
             candidates.push(Candidate { name, request: ScriptRequest::Gone });
         }
     }
     for (name, text) in texts {
         let was_wrong = again && active.library.error(&name).is_some();
+        let is_replaced = |text: &str| again && active.library.active_text(&name) != Some(text);
         match text {
-            Ok(text) if was_wrong || active.library.is_new(&name, &text) => {
+            Ok(text) if was_wrong || is_replaced(&text) || active.library.is_new(&name, &text) => {
                 candidates.push(Candidate { name, request: ScriptRequest::Text(text, From::File) });
             }
             Ok(_) => {}

@@ -166,9 +166,9 @@ async fn tables_beside_the_scripts_are_looked_up() {
     assert_eq!(ask(&node, "listRules", json!({})).await.unwrap()["table_errors"], json!([]));
 }
 
-/// A rollback remains in effect after a restart, until the file changes.
+/// Regression: a rollback silently overrode the file until the file changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_was_rolled_back_stays_so() {
+async fn rollback_of_script_from_file_is_rejected() {
     let disk = SimDisk::new();
     let folder = ScratchDir::new("rules");
     let node = on(&disk).await;
@@ -176,14 +176,14 @@ async fn a_file_that_was_rolled_back_stays_so() {
     let rules = start(&node, &folder);
     folder.replace("r.rhai", script("two"));
     rules.reload().await;
-    ask(&node, "rollbackScript", json!({"name": "r"})).await.unwrap();
+    assert!(ask(&node, "rollbackScript", json!({"name": "r"})).await.unwrap_err().contains("r.rhai"));
     node.shutdown(Duration::from_secs(5)).await;
     drop((rules, node));
     let node = on(&disk).await;
     let rules = start(&node, &folder);
     let mut out = consumer(&node, "out");
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut out, 1).await, ["one x"]);
+    assert_eq!(texts(&mut out, 1).await, ["two x"]);
     node.shutdown(Duration::from_secs(5)).await;
     drop((rules, out, node));
     // If a file is removed while the node is stopped, its rules and their queue are removed at the next start.

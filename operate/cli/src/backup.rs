@@ -1,7 +1,7 @@
 //! `primer backup`: downloads a backup from a running broker, or reads the data directory of a stopped one.
 
 use std::{
-    io::{self, IsTerminal, Write},
+    io::{self, IsTerminal, Read, Write},
     path::{Path, PathBuf},
     process::ExitCode,
     time::{Duration, Instant},
@@ -91,6 +91,7 @@ pub(crate) fn run(Backup { without_secrets, directory, compress, file, target }:
         Diagnostic::new("refusing to write a backup to the terminal")
             .with_hint("specify an output file, for example `primer backup primer.jsonl.gz`")
     );
+    check_replaceable(file)?;
     let write = |out: &mut dyn Write| match directory {
         Some(directory) => back_up_stopped(directory, *without_secrets, gzip, out),
         None => back_up_running(target, *without_secrets, gzip, out),
@@ -149,12 +150,35 @@ fn find_configuration(data: &Path) -> anyhow::Result<Option<Configuration>> {
     let nearby = [Path::new("."), data, &data.join("..")].map(|directory| directory.join(config::FILE));
     let named = std::env::var_os("PRIMER_CONFIG").map(PathBuf::from);
     let candidates = named.into_iter().chain(nearby).chain(system_service::file(config::FILE));
-    let uses_data = |flags: &Flags| {
-        let configured = config::load(flags).ok().and_then(|settings| settings.broker.data);
-        configured.is_some_and(|configured| configured.directory.canonicalize().is_ok_and(|path| path == canonical))
-    };
-    let flags = candidates.map(|file| Flags { config: Some(file), ..Flags::default() }).find(uses_data);
-    flags.as_ref().map(config_files::snapshot).transpose()
+    let mut first_error = None;
+    for file in candidates.filter(|file| file.exists()) {
+        let flags = Flags { config: Some(file), ..Flags::default() };
+        match config::load(&flags).map(|settings| settings.broker.data?.directory.canonicalize().ok()) {
+            Ok(configured) if configured.as_ref() == Some(&canonical) => {
+                return config_files::snapshot(&flags).map(Some);
+            }
+            Ok(_) => {}
+            // This may be the right file, with a variable that is not set in this shell.
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    first_error.map_or(Ok(None), Err)
+}
+
+/// Refuses to replace a file that is not a backup, such as a site file that was named by mistake.
+fn check_replaceable(file: &Path) -> anyhow::Result<()> {
+    let mut start = Vec::new();
+    if file.is_file() {
+        // If the file is unreadable, writing reports any problem.
+        let _ = std::fs::File::open(file).and_then(|file| file.take(1).read_to_end(&mut start));
+    }
+    // A backup starts with gzip's magic number or with a JSON object.
+    ensure!(
+        matches!(start[..], [] | [0x1f | b'{']),
+        Diagnostic::new(format!("{} already exists and is not a backup", file.display()))
+            .with_hint("choose another name")
+    );
+    Ok(())
 }
 
 fn configuration_warning(error: Diagnostic) -> Diagnostic {

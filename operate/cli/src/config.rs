@@ -1,11 +1,10 @@
 //! `primer config check | explain | show`.
 
-use std::{collections::BTreeMap, process::ExitCode};
+use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use primer_config::{Faults, Flags, Machine, Settings, explain};
-use primer_diagnostic::Diagnostic;
+use primer_config::{Flags, Machine, Settings, explain};
 
 use crate::{config_files, features, machine::ThisMachine, serve::ConfigFlags, system_service};
 
@@ -101,31 +100,8 @@ pub(crate) fn load(flags: &Flags) -> anyhow::Result<Settings> {
 
 /// Like [`load`], but accesses files through `machine`.
 pub(crate) fn load_from(flags: &Flags, machine: &dyn Machine) -> anyhow::Result<Settings> {
-    let settings = primer_config::load(flags, &environment()?, machine).map_err(explain_faults)?;
+    let settings =
+        primer_config::load(flags, &crate::machine::environment()?, machine).map_err(crate::report::explain_faults)?;
     features::check(&settings)?;
     Ok(settings)
-}
-
-/// Returns the environment variables, with the machine's hostname as `HOSTNAME`, which shells do not export.
-pub(crate) fn environment() -> anyhow::Result<BTreeMap<String, String>> {
-    let mut environment = BTreeMap::new();
-    for (name, value) in std::env::vars_os() {
-        match (name.into_string(), value.into_string()) {
-            (Ok(name), Ok(value)) => drop(environment.insert(name, value)),
-            (Ok(name), Err(_)) if name.starts_with("PRIMER_") => {
-                bail!("environment variable {name} is not valid UTF-8")
-            }
-            _ => {}
-        }
-    }
-    environment.insert(primer_config::site::HOSTNAME.to_owned(), primer::internal::system::host_name());
-    Ok(environment)
-}
-
-/// Lists several problems with their hints between them. A single hint gets its own field.
-pub(crate) fn explain_faults(faults: Faults) -> anyhow::Error {
-    match &faults.0[..] {
-        [problem] => anyhow::Error::new(Diagnostic::from(problem)),
-        _ => faults.into(),
-    }
 }

@@ -1,6 +1,7 @@
 //! Resources of the machine: memory, disk space, file descriptors and files.
 
 use std::{
+    collections::BTreeMap,
     fs,
     io::{self, Read},
     os::unix::fs::FileTypeExt as _,
@@ -33,6 +34,22 @@ fn free_bytes(directory: &Path) -> Option<u64> {
     let there = directory.ancestors().find(|path| path.exists()).filter(|path| !path.as_os_str().is_empty());
     let stat = rustix::fs::statvfs(there.unwrap_or(Path::new("."))).ok()?;
     stat.f_bavail.checked_mul(stat.f_frsize)
+}
+
+/// Returns the environment variables, with the machine's hostname as `HOSTNAME`, which shells do not export.
+pub(crate) fn environment() -> anyhow::Result<BTreeMap<String, String>> {
+    let mut environment = BTreeMap::new();
+    for (name, value) in std::env::vars_os() {
+        match (name.into_string(), value.into_string()) {
+            (Ok(name), Ok(value)) => drop(environment.insert(name, value)),
+            (Ok(name), Err(_)) if name.starts_with("PRIMER_") => {
+                anyhow::bail!("environment variable {name} is not valid UTF-8")
+            }
+            _ => {}
+        }
+    }
+    environment.insert(primer_config::site::HOSTNAME.to_owned(), primer::internal::system::host_name());
+    Ok(environment)
 }
 
 /// The machine on which the program runs.

@@ -87,6 +87,14 @@ fn hint_of(cause: &(dyn Error + 'static)) -> Option<String> {
     }
 }
 
+/// Converts configuration errors. Several are listed with their hints between them; a single hint gets its own field.
+pub(crate) fn explain_faults(faults: primer_config::Faults) -> anyhow::Error {
+    match &faults.0[..] {
+        [problem] => anyhow::Error::new(Diagnostic::from(problem)),
+        _ => faults.into(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

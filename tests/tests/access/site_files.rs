@@ -14,7 +14,7 @@ use super::{
 };
 use crate::cluster::fixture::{DATA, eventually, pair};
 
-const SENSOR: &str = "[users.sensor]\npassword = 'secret'\npermissions = 'device'\n";
+const SENSOR: &str = "[users.sensor]\npassword = '${UNSET:-secret}'\npermissions = 'device'\n";
 const SCRIPT: &str = r#"rule("copy", "raw/#", |msg| { publish(`copied/${msg.level(1)}`, msg.text); ok });"#;
 
 /// A site made by `primer init`, with more tables in its configuration.
@@ -123,7 +123,7 @@ fn commands_that_conflict_with_configuration_are_rejected() {
         "queue rm q",
         "log update l --max-age 2d",
         "log rm l",
-        "bridge update b --keep-alive 5s",
+        "bridge update b --rate 5",
         "bridge rm b",
         "rule rm r",
         &format!("rule apply {}", site.place.path("r.rhai")),
@@ -163,7 +163,8 @@ fn configuration_overrides_earlier_commands() {
 /// Regression: after `primer init`, users and permissions could not come from a file.
 #[test]
 fn users_follow_the_configuration() {
-    let user = |password: &str, topic: &str| format!("[users.u]\npassword = '{password}'\nwrite = ['{topic}']\n");
+    let user =
+        |password: &str, topic: &str| format!("[users.u]\npassword = '${{UNSET:-{password}}}'\nwrite = ['{topic}']\n");
     let mut site = Site::start(&user("one", "a"));
     let mut client = Client::open(site.broker.addr(), &login("c", "u", "one"));
     assert_eq!(may_write(&mut client, ["a", "b"]), [true, false]);
@@ -191,7 +192,7 @@ fn removal_from_configuration_keeps_messages() {
 
 #[test]
 fn invalid_file_changes_nothing() {
-    let mut site = Site::start("");
+    let site = Site::start("");
     let before = site.run("export").text().to_owned();
     let valid = format!("{SENSOR}[queues.new]\n[logs.new]\n[devices.new]\n");
     let broken_script = "[rules.r]\nscript = 'rule('";
@@ -210,10 +211,30 @@ fn invalid_file_changes_nothing() {
     let steals_file = "[bridges.b]\naddress = 'mqtt://127.0.0.1:1'\nusername = 'u'\npassword_file = '/etc/shadow'";
     site.with_file("apply", steals_file).failed(1, &[".password"]);
     assert_eq!(site.run("export").text(), before);
-    stop(&mut site.broker);
-    site.configure(broken_script);
-    let refusal = Launch::new().args(&["--config", &site.place.path("primer.toml")]).refusal();
-    assert!(refusal.contains("r.rhai"), "{refusal}");
+}
+
+/// An unattended gateway must come back up, even if a queue's backlog prevents one of the changes.
+#[test]
+fn rejected_change_fails_reload_but_not_startup() {
+    let tables =
+        |key: &str| format!("{SENSOR}[queues.q]\nbind = ['t']\nby_key = true\nkey = '{key}'\n[queues.{key}]\n");
+    let mut site = Site::start(&tables("topic"));
+    site.publish("t", 1);
+    site.reload(&tables("publisher")).failed(1, &["configuration not reloaded", "`key` cannot change"]);
+    site.run("queue show publisher").failed(1, &["not found"]);
+    site.restart();
+    let _line = site.broker.wait_for_line("`key` cannot change");
+    assert_eq!(site.queue("q")["definition"]["key"], "topic");
+    assert_eq!(site.queue("publisher")["messages"], 0);
+}
+
+#[test]
+fn rejected_log_change_prevents_whole_apply() {
+    let site = Site::start("");
+    site.with_file("apply", "[logs.l]").text();
+    site.run("log group reset l workers --to earliest").text();
+    site.with_file("apply", "[queues.new]\n[logs.l]\nat_most_once = true").failed(1, &["logs.l", "at_most_once"]);
+    site.run("queue show new").failed(1, &["not found"]);
 }
 
 #[test]
@@ -222,7 +243,7 @@ fn prune_requires_confirmation_to_discard_messages() {
     let file = site.run("export").text().to_owned();
     site.with_file("apply", &format!("{SENSOR}[queues.full]\nbind = ['t']\n[queues.empty]\n")).text();
     site.publish("t", 2);
-    site.with_file("apply", &file).printed(0, &["No changes.", "3 other definitions"]);
+    site.with_file("apply", &file).printed(0, &["No changes.", "Not in the file: 3 definitions"]);
     site.with_file("diff --prune", &file).printed(3, &["- queues.empty\n", "- queues.full (discards 2 messages)"]);
     site.with_file("apply --prune", &file).failed(1, &["would discard 2 messages", "--yes"]);
     assert_eq!(site.queue("empty")["messages"], 0);
@@ -325,4 +346,88 @@ fn one_nodes_file_defines_the_whole_cluster() {
     write(&place, "site.toml", "[logs.history]\nbind = ['t']\n[devices.pump]\n");
     against(second, &format!("apply {}", place.path("site.toml"))).printed(0, &["2 created"]);
     eventually("both nodes export the same", || against(first, "export").text() == against(second, "export").text());
+}
+
+/// Regression: the new node wrote the device without a secret, which locked it out of the whole cluster.
+#[test]
+fn joining_node_keeps_secret_that_file_does_not_set() {
+    let place = Place::new();
+    write(&place, "primer.toml", "[devices.pump]\ngroups = ['pumps']\n");
+    let config = ["--config", &place.path("primer.toml")];
+    let bind = || format!("127.0.0.1:{}", primer_harness::port::free_port());
+    let address = bind();
+    let join = format!("{}@{address}", crate::cluster::fixture::SECRET);
+    let start = |name: &str, bind: &str| {
+        let own = ["--join", &join, "--cluster-bind", bind, "--node", name];
+        let node = Broker::with_args(&[&config[..], DATA, &own].concat());
+        eventually("the device is defined", || against(&node, "export").text().contains("[devices.pump]"));
+        node
+    };
+    let first = start("first", &address);
+    let secret = against(&first, "device update pump --new-secret --json").json()["secret"].clone();
+    let second = start("second", &bind());
+    let _line = second.wait_for_line("configuration reload (startup)");
+    for node in [&first, &second] {
+        assert_eq!(code(node, &login("pump", "pump", secret.as_str().expect("a secret"))), 0);
+    }
+}
+
+#[test]
+fn removal_from_one_nodes_file_revokes_access_and_keeps_sessions() {
+    let place = Place::new();
+    let secret = format!("pd_{:043}", 0);
+    let tables = format!("{SENSOR}[devices.pump]\nsecret = '${{UNSET:-{secret}}}'\n[acl.everybody]\nread = ['t']\n");
+    let mut pair = pair(DATA);
+    for (node, file) in pair.nodes.iter_mut().zip(["first.toml", "second.toml"]) {
+        write(&place, file, &tables);
+        node.add_args(&["--config", &place.path(file)]);
+        node.restart();
+        crate::cluster::fixture::await_ready(node);
+    }
+    let [first, second] = &pair.nodes;
+    let pump = login("pump", "pump", &secret).clean(false).session_expiry(3600);
+    let mut client = Client::open(second.addr(), &pump);
+    client.subscribe("t", 1);
+    client.disconnect();
+    assert_eq!(Client::open(first.addr(), &sensor()).publish("t", "kept", 1), 0);
+    write(&place, "first.toml", "[acl.everybody]\nread = ['t']\n");
+    against(first, "reload").printed(0, &["users.sensor: removed", "`primer device rm pump`", "second.toml on node"]);
+    eventually("both logins are revoked", || code(second, &sensor()) != 0 && code(second, &pump) != 0);
+    against(second, "reload").printed(0, &["users.sensor: added"]);
+    assert_eq!(Client::open(second.addr(), &pump).recv().text(), "kept");
+}
+
+#[test]
+fn removing_pattern_cannot_evict_backlog() {
+    let site = Site::start("");
+    let small = format!("{}[queues.'#']\nmax_messages = 1\noverflow = 'drop_oldest'\n", site.run("export").text());
+    site.with_file("apply", &format!("{small}[queues.'big/#']")).text();
+    site.run("queue put big/1 -m x").text();
+    site.with_file("apply --prune --yes", &small).failed(1, &["big/1", "lower limits"]);
+    site.run("queue purge big/1").text();
+    site.with_file("apply --prune", &small).printed(0, &["1 deleted"]);
+}
+
+#[test]
+fn password_can_be_added_to_user_from_file() {
+    let site = Site::start("[users.sensor]\npermissions = 'device'\n");
+    primer_harness::ran::run(&["user", "passwd", "sensor", "-p", &site.broker.port().to_string()], b"secret").text();
+    site.run("reload").printed(0, &["no settings changed"]);
+    site.publish("t", 1);
+}
+
+#[test]
+fn backup_does_not_replace_site_file() {
+    let site = Site::start("");
+    site.with_file("backup", "[queues.jobs]").failed(1, &["is not a backup"]);
+}
+
+/// Regression: the backup succeeded without the configuration, for example under cron.
+#[test]
+fn backup_of_stopped_site_reports_unset_variable() {
+    let mut site = Site::start("");
+    stop(&mut site.broker);
+    site.configure("[queues.q]\nbind = ['${NO_SUCH_VARIABLE}']");
+    let [data, file] = ["data", "site.jsonl"].map(|name| site.place.path(name));
+    primer_harness::ran::run(&["backup", "--data", &data, &file], b"").said(2, &["NO_SUCH_VARIABLE"]);
 }

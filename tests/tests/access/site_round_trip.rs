@@ -15,7 +15,7 @@ const PERMISSIONS: Choices =
     &["read = ['r/#', 'r/ü \"x\"'] | read = ['$${literal}']", "write = ['w/+']", "readwrite = ['b']"];
 
 const USER: Choices = &[
-    "password = 'one' | password = 'two $${x}'",
+    "password = '${UNSET:-one}' | password = 'two $${x}'",
     "permissions = 'admin' | permissions = 'sensor' | permissions = 'tasmota'; topic = 'tasmota_A1B2C3'",
 ];
 
@@ -33,7 +33,7 @@ const CONSUMERS: Choices = &[
     "lease = '1500ms' | lease = 90",
     "prefetch = 7",
     "explicit_ack = true",
-    "groups = { billing = { prefetch = 2, explicit_ack = false }, audit = { prefetch = 9 } }",
+    "groups = { billing = { prefetch = 2, explicit_ack = false }, audit = { by_key = true, at_most_once = true } }",
 ];
 
 const QUEUE: Choices = &[
@@ -43,7 +43,7 @@ const QUEUE: Choices = &[
     "group_expiry = 'never' | group_expiry = '1d'",
     "dedupe_window = '10m'",
     "priority = 0 | priority = 9",
-    "sync = 'memory' | sync = 'background'",
+    "sync = 'background'",
     "local = true | copies = 3 | copies = 'all'",
     "under_replicated = 'wait' | under_replicated = 'reject'",
     "copy_sync = 'memory' | copy_sync = 'batch'",
@@ -114,12 +114,13 @@ const TABLES: &[(&str, &str, &[Choices])] = &[
     ("groups.'line 1'", "deny = ['%u/d']", &[PERMISSIONS]),
     ("acl.everybody", "deny = ['%c/d']", &[PERMISSIONS]),
     ("acl.anonymous", "deny = ['d']", &[PERMISSIONS]),
-    ("devices.'pump.1'", "secret = 'pd_0123456789012345678901234567890123456789012'", &[DEVICE]),
+    ("devices.'pump.1'", "secret = '${UNSET:-pd_0123456789012345678901234567890123456789012}'", &[DEVICE]),
     ("devices.registry", "secret_hash = '00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff'", &[DEVICE]),
     ("devices.certified", "", &[DEVICE]),
     ("queues.jobs", "", &[CONSUMERS, QUEUE]),
     ("queues.'plant/+/alarms'", "", &[CONSUMERS, QUEUE]),
     ("queues.'$dead/jobs'", "", &[CONSUMERS, QUEUE]),
+    ("queues.volatile", "sync = 'memory'", &[CONSUMERS]),
     ("logs.history", "", &[CONSUMERS, LOG]),
     ("logs.'all/time'", "max_bytes = 'unlimited'", &[LOG]),
     ("bridges.cloud", "address = ['mqtts://127.0.0.1:1', 'mqtts://127.0.0.1:2']", &[BRIDGE, MQTT]),
@@ -144,15 +145,18 @@ fn generate(seed: u64) -> (String, Vec<(String, Vec<&'static str>)>) {
     let mut random = crate::durable::killing::random::Random::new(seed);
     let mut file = format!("[require]\nlogin = {}\nacl = {}\n", random.below(2) == 0, random.below(2) == 0);
     let mut tables = Vec::new();
+    // The first seeds set everything, and use each alternative in turn.
+    let is_exhaustive = seed < 3;
     for (name, required, optional) in TABLES {
-        if random.below(6) == 0 {
+        if !is_exhaustive && random.below(6) == 0 {
             continue;
         }
         let mut lines = vec![*required];
         for choices in optional.concat() {
             let alternatives: Vec<&str> = choices.split(" | ").collect();
-            if random.below(3) > 0 {
-                lines.push(alternatives[random.below(alternatives.len() as u64) as usize]);
+            if is_exhaustive || random.below(3) > 0 {
+                let choice = if is_exhaustive { seed } else { random.below(6) };
+                lines.push(alternatives[choice as usize % alternatives.len()]);
             }
         }
         // A script contains semicolons of its own.

@@ -175,8 +175,8 @@ fn a_configured_bridge_follows_its_file_and_no_command() {
     let mut there = subscriber(&remote, "#");
     sensor.publish("a", "1", 1);
     assert_next(&mut there, "old", "1");
-    against(&edge, "bridge update up --rate 5").failed(1, &["is defined in the configuration file"]);
-    against(&edge, "bridge rm up").failed(1, &["is defined in the configuration file"]);
+    against(&edge, "bridge update up --rate 5").failed(1, &["is defined in", "primer.toml"]);
+    against(&edge, "bridge rm up").failed(1, &["is defined in", "primer.toml"]);
     config("new");
     edge.hang_up_and_wait("reloaded configuration");
     assert!(edge.stderr().contains("setting=bridges.up change=changed out"));

@@ -198,9 +198,10 @@ fn a_backup_that_is_cut_off_or_damaged_is_refused_and_changes_nothing() {
 fn a_backup_that_fails_leaves_the_earlier_file() {
     let place = ScratchDir::new("backup");
     let file = place.arg("backup");
-    fs::write(&file, "earlier").expect("a file");
+    let earlier = r#"{"an earlier": "backup"}"#;
+    fs::write(&file, earlier).expect("a file");
     let ran = against(&Broker::start(), &format!("backup {file}"));
     assert!(ran.code == Some(1) && ran.stderr.contains("--data DIR"), "{}", ran.stderr);
-    assert_eq!(fs::read_to_string(&file).expect("the file"), "earlier");
+    assert_eq!(fs::read_to_string(&file).expect("the file"), earlier);
     assert!(!Path::new(&format!("{file}.part")).exists());
 }

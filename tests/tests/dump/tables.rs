@@ -72,10 +72,10 @@ fn a_rule_goes_on_counting_where_it_is_restored() {
     assert_eq!(counted(&broker, 3, "out"), ["1", "2", "3"]);
     stop(broker);
     let dump = primer(&["backup", "--data", &first]).good().stdout;
-    assert_eq!(names(&dump), ["rule/count", "rules", "rules/active"]);
+    assert_eq!(names(&dump), ["$definition-files", "rule/count", "rules", "rules/active"]);
     let lines = lines(&dump);
     let end = &lines.last().expect("a last line")["end"];
-    assert_eq!((&end["tables"], &end["left_out"]), (&json!(3), &json!(0)), "{end}");
+    assert_eq!((&end["tables"], &end["left_out"]), (&json!(4), &json!(0)), "{end}");
     // Tables come after all other lines except the messages.
     let kinds = lines.iter().map(|line| line.as_object().and_then(|line| line.keys().next()).expect("a kind").as_str());
     let place_of = |kind| kinds.clone().position(|one| one == kind);
@@ -108,12 +108,12 @@ fn a_merge_replaces_tables_as_a_whole() {
     let broker = serve_rules(&place, &into, "other.rhai", &script);
     assert_eq!(counted(&broker, 1, "other"), ["1"]);
     stop(broker);
-    primer_with(&["restore", "--data", &into, "-"], &dump).failed_with(&["not empty", "4 tables", "--merge"]);
+    primer_with(&["restore", "--data", &into, "-"], &dump).failed_with(&["not empty", "6 tables", "--merge"]);
     let merge = ["restore", "--merge", "--data", &into, "-"];
     primer_with(&merge, &dump).good();
     primer(&["store", "check", "--data", &into]).good();
     let merged = primer(&["backup", "--data", &into]).good().stdout;
-    assert_eq!(names(&merged), ["rule/count", "rule/only", "rules", "rules/active"]);
+    assert_eq!(names(&merged), ["$definition-files", "rule/count", "rule/only", "rules", "rules/active"]);
     let of = |dump: &[u8], name: &str| -> Value {
         lines(dump).into_iter().find(|line| line["table"]["name"] == name).expect("the table")
     };

@@ -96,5 +96,5 @@ fn no_answer_has_a_secret_of_a_bridge() {
     }
     answers.push(broker.stderr());
     assert_eq!(answers.iter().find(|answer| answer.contains("hush")), None);
-    http.expect("DELETE bridges/file", 400, &["is defined in the configuration file"]);
+    http.expect("DELETE bridges/file", 400, &["is defined in", "primer.toml"]);
 }

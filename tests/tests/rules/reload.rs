@@ -33,17 +33,16 @@ fn publish(addr: std::net::SocketAddr, id: &str, sent: &AtomicU64, is_over: &Ato
     number
 }
 
-fn reloads(change: impl Fn(u64, &Place, &mut Client), is_durable: bool) {
+fn reloads(change: impl Fn(u64, &Place, &mut Client), uses_commands: bool) {
     let folder = Place::with("stamp.rhai", &script(0));
     let data = Place::new();
-    let broker = if is_durable {
-        Launch::new().args(&["--rules", folder.path(), "--data", data.path()]).start()
-    } else {
-        serve(&folder)
-    };
+    let broker = if uses_commands { Launch::new().args(&["--data", data.path()]).start() } else { serve(&folder) };
     let is_over = AtomicBool::new(false);
     let sent = [("a", AtomicU64::new(0)), ("b", AtomicU64::new(0))];
     let mut control = Client::v5(broker.addr(), "control");
+    if uses_commands {
+        change(0, &folder, &mut control);
+    }
     let published: BTreeMap<&str, u64> = std::thread::scope(|scope| {
         let publishers: Vec<_> =
             sent.iter().map(|(id, sent)| (*id, scope.spawn(|| publish(broker.addr(), id, sent, &is_over)))).collect();

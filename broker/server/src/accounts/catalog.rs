@@ -2,13 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    pin::Pin,
     sync::Arc,
 };
 
 use primer::internal::{
     frontend::{
-        Author, Catalog, CatalogChanges, CommandError, DefinitionKey, DefinitionKind, Definitions, parse_definition,
+        Author, Catalog, CatalogChanges, CatalogFuture, DefinitionKey, DefinitionKind, Definitions, parse_definition,
     },
     system,
 };
@@ -242,7 +241,7 @@ impl Catalog for AccountCatalog {
         stored.context("failed to store access settings")
     }
 
-    fn flush(&self) -> Pin<Box<dyn Future<Output = Result<(), CommandError>> + Send + '_>> {
+    fn flush<'c>(&'c self, _: &'c CatalogChanges) -> CatalogFuture<'c> {
         Box::pin(async {
             markers::saved(&self.hub).await;
             Ok(())

@@ -301,8 +301,15 @@ async fn set_password(context: Context, SetPassword(request): SetPassword) -> Re
     }
     let name = request.name.clone();
     let hash = hash_of(request).await?;
-    context.check_user_exists(&name)?;
     context.files().check_secret_unmanaged(&DefinitionKind::User.key(&name))?;
+    // A user from a site file can have permissions, but no password yet.
+    if context.grants_of(&name).is_empty() || context.guard.accounts().users.knows(&name) {
+        context.check_user_exists(&name)?;
+    } else {
+        catalog::check_username(&name)?;
+        context.check_source_of_user(&name)?;
+        context.check_room(1, 0)?;
+    }
     context.change(vec![(user_key(&name), Some(hash.to_string()))], None).await
 }
 

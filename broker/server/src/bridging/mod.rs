@@ -70,6 +70,12 @@ impl Bridging {
             .fold(0, |hash: u64, byte| hash.wrapping_mul(31) ^ u64::from(byte))
     }
 
+    /// Returns false while a new node waits for the users and devices of its cluster.
+    #[must_use]
+    pub fn has_accounts(&self) -> bool {
+        !crate::accounts::new_node::is_waiting(&self.0.plane, &self.0.access)
+    }
+
     /// Returns the catalog of users and ACL rules, or `None` if the host program has its own authenticator.
     #[must_use]
     pub fn account_catalog(&self) -> Option<Arc<dyn primer::internal::frontend::Catalog>> {

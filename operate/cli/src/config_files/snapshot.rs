@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use primer_config::{FileKind, Flags, Machine, Origin, Settings};
+use primer_config::{FileKind, Flags, Machine, Origin, Settings, site::NODE_NAME};
 use primer_dump::{Configuration, SavedFile};
 
 use crate::{config, machine::ThisMachine, units};
@@ -65,8 +65,10 @@ pub(crate) fn snapshot(flags: &Flags) -> anyhow::Result<Configuration> {
         Some(_) => read_all(referenced_paths(&settings, recorder.0.into_inner()))?,
         None => Vec::new(),
     };
+    // Without `node.name`, this variable is the hostname, and must keep its value on the replacement machine.
+    let node = settings.variables.get(NODE_NAME).filter(|_| settings.used_variables.contains(NODE_NAME));
     Ok(Configuration {
-        node: settings.broker.node_name.clone(),
+        node: node.unwrap_or(&settings.broker.node_name).clone(),
         data: data.unwrap_or_default(),
         overrides: overrides(&settings, flags),
         file: flags.config.as_deref().map(normalize).transpose()?,
@@ -93,12 +95,13 @@ pub(crate) fn relative_to(path: &Path, directory: &Path) -> PathBuf {
     if relative.as_os_str().is_empty() { ".".into() } else { relative.to_owned() }
 }
 
-/// Returns the settings that did not come from a file, except for the two that a restore writes to the file.
+/// Returns the settings and variables that did not come from a file, except for those that a restore writes to the file.
 fn overrides(settings: &Settings, flags: &Flags) -> Vec<String> {
     let entries = settings.effective.entries();
     let overridden = entries.filter(|(_, entry)| matches!(entry.origin, Origin::Variable(_) | Origin::Flag(_)));
     let names = overridden.map(|(name, _)| name).filter(|name| !["node.name", "storage.directory"].contains(&&**name));
-    names.chain(flags.queues.as_ref().map(|_| "--queues".to_owned())).collect()
+    let variables = settings.used_variables.iter().filter(|name| *name != NODE_NAME).map(|name| format!("${{{name}}}"));
+    names.chain(variables).chain(flags.queues.as_ref().map(|_| "--queues".to_owned())).collect()
 }
 
 /// Adds the files that the broker only reads once it is running.

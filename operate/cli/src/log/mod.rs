@@ -28,7 +28,7 @@ pub(crate) enum LogCommand {
     Show(One),
     /// Create a log.
     Create(Define),
-    /// Update a log's settings. A log defined in the configuration file reverts on the next restart.
+    /// Update a log's settings. Logs defined in the configuration file must be edited there.
     Update(Define),
     /// Append records and print their offsets.
     Append(records::Append),

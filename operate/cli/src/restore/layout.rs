@@ -91,8 +91,17 @@ impl Layout<'_> {
         strings.sort_by_key(|(span, _)| std::cmp::Reverse(span.start));
         let mut updated = text.to_owned();
         for (span, string) in strings {
-            if let Some(path) = self.updated_path(Path::new(string), from.parent(), to.parent()) {
-                updated.replace_range(span, &Value::from(path.display().to_string()).to_string());
+            let relocate = |path: &str| {
+                self.updated_path(Path::new(path), from.parent(), to.parent()).map(|path| path.display().to_string())
+            };
+            let relocated = relocate(string).unwrap_or_else(|| {
+                let references = string.split("${file:").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
+                references.filter_map(|old| Some((old, relocate(old)?))).fold(string.to_owned(), |text, (old, new)| {
+                    text.replace(&format!("${{file:{old}}}"), &format!("${{file:{new}}}"))
+                })
+            });
+            if relocated != string {
+                updated.replace_range(span, &Value::from(relocated).to_string());
             }
         }
         Ok(updated)
@@ -187,8 +196,7 @@ mod tests {
 
     #[test]
     fn relocate_updates_only_paths_that_move() {
-        let main =
-            "include = '/old/conf.d/*.toml' # kept\na = 'a.pem'\nb = ['/old/a.pem', '../missing/b.pem']\nc = '/'";
+        let main = "include = '/old/conf.d/*.toml' # kept\na = 'a.pem'\nb = ['/old/a.pem', '../missing/b.pem']\nc = '/'\nd = 'x ${file:/missing/b.pem}'";
         let saved = [
             ("/old/site.conf", Some(main)),
             ("/old/conf.d", None),
@@ -206,7 +214,8 @@ mod tests {
         );
         assert_eq!(
             std::str::from_utf8(files[0].content.as_ref().unwrap()).unwrap(),
-            "include = \"conf.d/*.toml\" # kept\na = 'a.pem'\nb = [\"a.pem\", \"external/missing/b.pem\"]\nc = '/'"
+            "include = \"conf.d/*.toml\" # kept\na = 'a.pem'\nb = [\"a.pem\", \"external/missing/b.pem\"]\nc = '/'\n\
+             d = \"x ${file:external/missing/b.pem}\""
         );
     }
 }

@@ -136,7 +136,7 @@ impl Restore {
         println!("\nStart the broker:\n  {}", init::start_command(self.install, named_directory));
         self.print_hold();
         if is_of_cluster {
-            println!("\nThis node now has the data of the whole cluster. Add new nodes with `primer cluster invite`.");
+            println!("\nThis node replaces the whole cluster. Add new nodes with `primer cluster invite`.");
             println!(
                 "If one of the original nodes is still running, use `primer init --join` instead of this restore."
             );

@@ -22,10 +22,10 @@ use anyhow::Context;
 use clap::Args;
 use primer::{
     Node,
-    internal::frontend::{Catalog, DefinitionKind},
+    internal::frontend::{Catalog, DefinitionKey, DefinitionKind},
 };
 use primer_bridge::Bridges;
-use primer_broker::{Broker, bridging::Bridging};
+use primer_broker::{Broker, bridging::Bridging, commands::site::Action};
 use primer_config::{Flags, Settings, site::SiteDefinitions};
 use primer_diagnostic::Diagnostic;
 use primer_dump::backup::Backups;
@@ -44,7 +44,14 @@ use self::{
     options::Process,
     reload::{InEffect, Running},
 };
-use crate::{config, config_files, features, report, site::{Site, plan::{self, Plan}}, systemd};
+use crate::{
+    config, config_files, features, report,
+    site::{
+        Site,
+        plan::{self, Occasion, Plan},
+    },
+    systemd,
+};
 
 /// Time for a stop beyond the drain timeout, to close the store and write the last messages.
 const STOP_ROOM: Duration = Duration::from_secs(10);
@@ -52,6 +59,9 @@ const STOP_ROOM: Duration = Duration::from_secs(10);
 /// Range for the maximum number of blocking threads, of which there is one for each MiB of the memory budget. Tokio's
 /// default of 512 could take the whole memory of a small gateway.
 const BLOCKING_THREADS: RangeInclusive<usize> = 32..=512;
+
+/// How often a new node checks whether it can apply the rest of its configuration.
+const ACCOUNTS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Options of `primer serve`.
 #[derive(Debug, Args)]
@@ -72,6 +82,8 @@ struct Services {
     #[cfg(feature = "http")]
     admin: Option<primer_admin::Admin>,
     site: Arc<Site>,
+    /// True if part of the configuration can only be applied by a reload, once the node has its cluster's accounts.
+    needs_reload: bool,
     _levels: Arc<log_level::LevelService>,
 }
 
@@ -87,13 +99,16 @@ impl Services {
         let bridges = Bridges::new(bridging);
         let registry = settings.devices.as_ref().map(|it| DeviceRegistry::start(bridging, &it.options, authority));
         let mut catalogs = Vec::from_iter(bridging.account_catalog());
-        catalogs.extend(registry.as_ref().map(DeviceRegistry::catalog));
         catalogs.extend(node.backend().catalogs());
         catalogs.push(bridges.catalog());
+        let all = settings.effective.definitions.clone().into_iter();
+        let (scripts, mut others): (_, SiteDefinitions) = all.partition(|(key, _)| key.kind == DefinitionKind::Rule);
+        // A new node cannot apply devices yet, because it does not know which secrets they already have.
+        let is_device = |key: &DefinitionKey, _: &mut _| key.kind == DefinitionKind::Device;
+        let mut needs_reload = !bridging.has_accounts() && others.extract_if(.., is_device).count() > 0;
+        catalogs.extend(registry.as_ref().map(|registry| registry.catalog(bridging)));
         // Bridges and rules act as soon as they start, so what they depend on is applied first: a bridge must not
         // connect to its old address, and a rule needs its queues and outboxes.
-        let all = settings.effective.definitions.clone().into_iter();
-        let (scripts, others) = all.partition(|(key, _)| key.kind == DefinitionKind::Rule);
         apply_definitions(node, &catalogs, &others)?;
         bridges.run();
         let applied = catalogs.len();
@@ -101,7 +116,8 @@ impl Services {
         let mapping = Mapping::start(node, host_of_rules(settings.rule_limits), settings.rules.clone());
         #[cfg(feature = "rules")]
         catalogs.push(mapping.catalog());
-        apply_definitions(node, &catalogs[applied..], &scripts)?;
+        // A script that has moved to the rules directory was rejected there, as a duplicate.
+        needs_reload |= apply_definitions(node, &catalogs[applied..], &scripts)? && settings.rules.is_some();
         Ok(Self {
             bridges,
             #[cfg(feature = "rules")]
@@ -110,25 +126,37 @@ impl Services {
             #[cfg(feature = "http")]
             admin: None,
             site: Site::serve(node, catalogs, settings.variables.clone()),
+            needs_reload,
             _levels: levels,
         })
     }
 }
 
-fn apply_definitions(node: &Node, catalogs: &[Arc<dyn Catalog>], all: &SiteDefinitions) -> Result<(), Diagnostic> {
-    let plan = Plan::of_configuration(node, catalogs, all)?;
+/// Applies definitions at startup. Returns true if any was removed.
+fn apply_definitions(node: &Node, catalogs: &[Arc<dyn Catalog>], all: &SiteDefinitions) -> Result<bool, Diagnostic> {
+    let plan = Plan::of_configuration(node, catalogs, all, Occasion::Startup)?;
     plan.commit()?;
+    for Diagnostic { message, hint } in &plan.conflicts {
+        tracing::error!(error = message, hint, "failed to apply definition; keeping the stored one, if any");
+    }
+    let mut has_removal = false;
     for change in &plan.report.changes {
-        tracing::info!(definition = %change.key, change = plan::summarize(change), "applied definition");
+        let summary = plan::summarize(change);
+        if change.action == Action::Delete {
+            tracing::warn!(definition = %change.key, change = summary, "definition is no longer in the configuration");
+            has_removal = true;
+        } else {
+            tracing::info!(definition = %change.key, change = summary, "applied definition");
+        }
     }
     plan.report.warnings.iter().for_each(|warning| tracing::warn!(%warning, "configuration warning"));
     // Clients need not wait for this, because the next start applies the configuration again.
     primer::internal::system::spawn(async move {
         if let Err(error) = plan.flush().await {
-            tracing::warn!(%error, hint = error.hint, "definitions are not saved yet");
+            tracing::warn!(%error, hint = error.hint, "failed to confirm that definitions were applied");
         }
     });
-    Ok(())
+    Ok(has_removal)
 }
 
 /// Runs the broker until SIGINT or SIGTERM.
@@ -199,14 +227,19 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
     let running =
         Running { broker: &broker, guard: &guard, memory, services: &services, log, process: &process, flags };
     let mut in_effect = InEffect::new(settings);
+    let mut needs_reload = services.needs_reload;
     let removed = loop {
         tokio::select! {
             _ = terminate.recv() => break Ok(()),
             _ = interrupt.recv() => break Ok(()),
             removed = broker.removed() => break removed,
             () = &mut lost_lines => {}
-            _ = hangup.recv() => running.reload(&mut in_effect, None).await,
-            Some(reply) = reload_requests.recv() => running.reload(&mut in_effect, Some(reply)).await,
+            _ = hangup.recv() => running.reload(&mut in_effect, "SIGHUP", None).await,
+            () = tokio::time::sleep(ACCOUNTS_POLL_INTERVAL), if needs_reload => if broker.console().has_accounts() {
+                needs_reload = false;
+                running.reload(&mut in_effect, "startup", None).await;
+            },
+            Some(reply) = reload_requests.recv() => running.reload(&mut in_effect, "command", Some(reply)).await,
         }
     };
     drop(reload_requests); // answers the commands that wait

@@ -22,7 +22,7 @@ use super::http;
 use super::{Services, access, log::Output, options::Process, startup_log};
 use crate::{
     config, report,
-    site::plan::{self, Plan},
+    site::plan::{self, Occasion, Plan},
     systemd,
 };
 
@@ -134,7 +134,7 @@ pub(super) struct Running<'b> {
 
 impl Running<'_> {
     /// Reloads, and tells the outcome to the log and to the caller of the command. A signal has no `reply`.
-    pub(super) async fn reload(&self, in_effect: &mut InEffect, reply: Option<Reply>) {
+    pub(super) async fn reload(&self, in_effect: &mut InEffect, cause: &str, reply: Option<Reply>) {
         systemd::tell_reloading();
         let guard = self.services.site.lock.lock().await;
         let outcome = tokio::task::block_in_place(|| self.apply(in_effect));
@@ -148,7 +148,7 @@ impl Running<'_> {
         };
         match &mut outcome {
             Ok(reloaded) => {
-                self.tell(reloaded, if reply.is_some() { "command" } else { "SIGHUP" });
+                self.tell(reloaded, cause);
                 // The rules log their own result.
                 #[cfg(feature = "rules")]
                 for (name, why) in &self.services.mapping.reload().await.failed {
@@ -174,8 +174,13 @@ impl Running<'_> {
         check_opening(in_effect.of(Part::Admission), &new, self.guard)?;
         #[cfg(feature = "http")]
         let policy = self.services.admin.as_ref().map(|_| http::policy(&in_effect.started, &new)).transpose()?;
-        let plan =
-            Plan::of_configuration(&self.broker.node(), &self.services.site.catalogs, &new.effective.definitions)?;
+        let plan = Plan::of_configuration(
+            &self.broker.node(),
+            &self.services.site.catalogs,
+            &new.effective.definitions,
+            Occasion::Reload,
+        )?;
+        tokio::runtime::Handle::current().block_on(plan.check_cluster()).map_err(Diagnostic::from)?;
         // Definitions come first, because a new listener may rely on new users.
         plan.commit()?;
         let applied =

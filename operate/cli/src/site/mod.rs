@@ -24,9 +24,9 @@ use primer_diagnostic::Diagnostic;
 
 pub(crate) use self::service::Site;
 use crate::{
-    atomic_write, config, confirmation,
+    atomic_write, confirmation,
     control::{self, Control, Target},
-    machine::ThisMachine,
+    machine::{self, ThisMachine},
     report,
     units::count_of,
 };
@@ -164,9 +164,9 @@ pub(crate) fn apply(Apply { yes, options }: &Apply) -> anyhow::Result<()> {
 impl Diff {
     /// Reads the file, with this process's environment and the broker's built-in variables.
     fn load(&self, control: &mut Control) -> anyhow::Result<SiteFile> {
-        let mut variables = config::environment()?;
+        let mut variables = machine::environment()?;
         variables.extend(control.call(&GetVariables {})?);
-        let file = primer_config::site::load(&self.file, &variables, &ThisMachine).map_err(config::explain_faults)?;
+        let file = primer_config::site::load(&self.file, &variables, &ThisMachine).map_err(report::explain_faults)?;
         file.warnings.iter().for_each(|warning| report::warning(Diagnostic::from(warning)));
         Ok(file)
     }
@@ -200,8 +200,8 @@ impl Diff {
                 ),
             };
             if !unlisted.is_empty() {
-                let kept = count_of(unlisted.len(), "other definition");
-                let _ = writeln!(text, "The broker has {kept}; see `primer diff --prune`.");
+                let kept = count_of(unlisted.len(), "definition");
+                let _ = writeln!(text, "Not in the file: {kept}. To list them, use `primer diff --prune`.");
             }
             text
         })

@@ -27,9 +27,19 @@ pub(crate) struct Plan {
     batches: Vec<Batch>,
     /// For a configuration, the file of each definition.
     files: Option<BTreeMap<DefinitionKey, DefinitionFile>>,
-    /// Changes that the files of some node forbid.
-    pub(super) conflicts: Vec<Diagnostic>,
+    /// Changes that cannot be made, although the others are valid.
+    pub(crate) conflicts: Vec<Diagnostic>,
     pub(crate) report: Changes,
+}
+
+/// When a node applies its configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// Rejected changes to devices, queues and scripts are skipped. They can fail because of a backlog or a full disk,
+    /// and a gateway that fails to start can never drain its backlog.
+    Startup,
+    /// Any rejected change fails the reload.
+    Reload,
 }
 
 /// The part of a plan that concerns one catalog.
@@ -45,6 +55,12 @@ pub(super) fn holds_data(key: &DefinitionKey) -> bool {
     matches!(key.kind, User | Device | Log) || key.kind == Queue && !name::is_pattern(&key.name)
 }
 
+/// Returns the warning for a change to a definition that is also in `file`, unless that file is on this node.
+fn disagreement(key: &DefinitionKey, file: &DefinitionFile) -> Option<String> {
+    let warning = || format!("{key} is also defined in {file}; update that file too, or its next reload reverts this");
+    file.node.is_some().then(warning)
+}
+
 /// Converts the definitions of a file to the form in which commands carry them.
 pub(super) fn inputs(definitions: &SiteDefinitions) -> Vec<SiteDefinition> {
     let all = definitions.iter();
@@ -58,6 +74,7 @@ impl Plan {
         node: &Node,
         catalogs: &[Arc<dyn Catalog>],
         definitions: &SiteDefinitions,
+        occasion: Occasion,
     ) -> Result<Self, Diagnostic> {
         const SOURCE: FileSource = FileSource::Configuration;
         let mut plan = Self::resolve(node, catalogs, &inputs(definitions), Author::Configuration)?;
@@ -68,11 +85,8 @@ impl Plan {
             for file in files.containing(key) {
                 if file.node.is_none() && file.source != SOURCE {
                     return Err(format!("{}: {key} is already defined in {file}", defined.origin).into());
-                } else if file.node.is_some() && is_changed {
-                    let warning =
-                        format!("{key} is also defined in {file}; update that file, or its next reload reverts this");
-                    plan.report.warnings.push(warning);
                 }
+                plan.report.warnings.extend(disagreement(key, &file).filter(|_| is_changed));
             }
             let Origin::File { file, .. } = &defined.origin else { continue };
             let path = std::path::absolute(file).unwrap_or_else(|_| file.clone()).display().to_string();
@@ -82,9 +96,9 @@ impl Plan {
             );
         }
         for key in files.recorded(SOURCE).into_iter().filter(|key| !definitions.contains_key(key)) {
-            let is_defined_elsewhere = files.containing(&key).iter().any(|file| file.node.is_some());
-            let batch = plan.batches.iter_mut().find(|batch| batch.stored.contains_key(&key));
-            let Some(batch) = batch.filter(|_| !is_defined_elsewhere) else { continue };
+            let Some(batch) = plan.batches.iter_mut().find(|batch| batch.stored.contains_key(&key)) else { continue };
+            // Waiting until no file has the definition would keep it forever if two nodes removed it during a split.
+            plan.report.warnings.extend(files.containing(&key).iter().filter_map(|file| disagreement(&key, file)));
             if key.kind != DefinitionKind::Requirement {
                 batch.changes.insert(key, None);
             } else if batch.stored[&key] == true {
@@ -93,6 +107,9 @@ impl Plan {
             }
         }
         plan.files = Some(own_files);
+        if occasion == Occasion::Startup {
+            plan.conflicts = plan.batches.iter_mut().flat_map(Batch::skip_rejected).collect();
+        }
         plan.finish()
     }
 
@@ -167,6 +184,14 @@ impl Plan {
         Ok(self)
     }
 
+    /// Runs the checks that need other nodes.
+    pub(crate) async fn check_cluster(&self) -> Result<(), CommandError> {
+        for Batch { catalog, changes, .. } in &self.batches {
+            catalog.check_cluster(changes).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the stored value of a definition, as it was when the plan was made.
     pub(super) fn stored(&self, key: &DefinitionKey) -> Option<&Value> {
         self.batches.iter().find_map(|batch| batch.stored.get(key))
@@ -198,7 +223,7 @@ impl Plan {
     pub(crate) async fn flush(&self) -> Result<(), CommandError> {
         let mut result = Ok(());
         for batch in self.batches.iter().filter(|batch| !batch.changes.is_empty()) {
-            result = result.and(batch.catalog.flush().await);
+            result = result.and(batch.catalog.flush(&batch.changes).await);
         }
         if !self.report.changes.is_empty() {
             primer::internal::frontend::stored(&self.node).await?;
@@ -208,6 +233,31 @@ impl Plan {
 }
 
 impl Batch {
+    /// Removes the changes to devices, queues and scripts that the catalog rejects, and returns the reasons.
+    fn skip_rejected(&mut self) -> Vec<Diagnostic> {
+        let &[kind @ (DefinitionKind::Device | DefinitionKind::Queue | DefinitionKind::Rule)] = self.catalog.kinds()
+        else {
+            return Vec::new();
+        };
+        let Some(Err(error)) = (!self.changes.is_empty()).then(|| self.catalog.check(&self.changes)) else {
+            return Vec::new();
+        };
+        // There can be too many devices to check one by one, and only new ones need disk space.
+        if kind == DefinitionKind::Device {
+            self.changes.retain(|key, _| self.stored.contains_key(key));
+            return vec![error.context("skipped new devices")];
+        }
+        let mut errors = Vec::new();
+        for (key, value) in std::mem::take(&mut self.changes) {
+            self.changes.insert(key.clone(), value);
+            if let Err(error) = self.catalog.check(&self.changes) {
+                self.changes.remove(&key);
+                errors.push(error.context(key));
+            }
+        }
+        errors
+    }
+
     fn describe(&self) -> impl Iterator<Item = Change> {
         self.changes.iter().map(|(key, after)| {
             let before = self.stored.get(key);
@@ -281,6 +331,9 @@ pub(crate) fn summarize(Change { key, action, fields, .. }: &Change) -> String {
         }
         (Action::Delete, DefinitionKind::Log) => {
             format!("removed its bindings; the log is kept until you run `primer log rm {name}`")
+        }
+        (Action::Delete, DefinitionKind::Device) => {
+            format!("removed its secret, user and groups; its data is kept until you run `primer device rm {name}`")
         }
         (Action::Delete, DefinitionKind::Bridge) => "removed; unsent messages remain in its queues".to_owned(),
         (Action::Delete, _) => "removed".to_owned(),

@@ -76,11 +76,13 @@ impl Site {
         let mut plan =
             blocking(move || Plan::of_command(&site.node, &site.catalogs, &request.definitions, request.prune))
                 .await??;
+        plan.check_cluster().await?;
         let caller = context.caller.as_ref().and_then(|caller| caller.user()).map(|it| DefinitionKind::User.key(it));
         let mut changes = std::mem::take(&mut plan.report.changes);
         for change in changes.iter_mut().filter(|change| change.action == Action::Delete && holds_data(&change.key)) {
             if caller.as_ref() == Some(&change.key) {
-                let error = Diagnostic::new(format!("cannot delete {} because it is running this command", change.key));
+                let error =
+                    Diagnostic::new(format!("cannot delete {} because you are logged in as that user", change.key));
                 plan.conflicts
                     .push(error.with_hint("add the user to the file, or run the command on the broker's machine"));
             }
@@ -106,8 +108,8 @@ impl Site {
                 let records = call(&self.node, GetLog { name }, usize::MAX).await?.messages;
                 (records > 0).then(|| count_of(records, "record"))
             }
-            DefinitionKind::Device => Some("its session, queued messages and twins".to_owned()),
-            _ => has_password(plan, key).then(|| "its sessions and queued messages".to_owned()),
+            DefinitionKind::Device => Some("any session, queued messages and twins".to_owned()),
+            _ => has_password(plan, key).then(|| "any sessions and queued messages".to_owned()),
         })
     }
 
@@ -175,7 +177,9 @@ fn masked(pointer: &str, full: &Value, redacted: &Value) -> Vec<(String, String)
 async fn diff(site: Arc<Site>, Diff(request): Diff, context: CommandContext) -> Result<Changes, CommandError> {
     let _guard = site.lock.lock().await;
     let mut plan = site.plan(request, &context).await?;
-    plan.report.warnings.extend(plan.conflicts.iter().map(with_inline_hint));
+    plan.report
+        .warnings
+        .extend(plan.conflicts.iter().map(|it| with_inline_hint(&it.clone().context("`primer apply` would fail"))));
     Ok(plan.report)
 }
 

@@ -133,23 +133,20 @@ function Script({ name }) {
     const work = () => request('post', '/scripts/{name}/rollback', { name }, { version });
     return action('administrator', 'Activate', work, `Activate version ${version} of ${name}?`);
   };
-  const hasFile = script?.versions.some(({ from }) => from === 'file');
-  const ofFile = hasFile
-    ? ' Changes made here override the script file, even after a restart, until that file changes.'
-    : '';
+  const file = script?.file;
   const lines = [...faults.matchAll(/^\S+?:(\d+):/gm)].map((match) => Number(match[1]));
   return html`
     <h1>${name}</h1>
     <p class="muted">${script?.active ? `version ${script.active} is active` : 'not active'}${draft && ' · edited'}</p>
-    <small>${ofFile}</small>
+    ${file && html`<p class="notice">This script is defined in ${file}. Try changes here, then edit that file.</p>`}
     ${alarmList(rules.flatMap(({ id }) => alarmsOf(id)), true)}
     <${Editor} text=${text} faults=${lines} change=${change} isReadOnly=${!may('administrator')} />
     ${faults && html`<pre role="alert" class="fault">✕ ${faults}</pre>`}
     <div class="row">
       ${action('administrator', 'Dry run', dryRun)}
-      ${action('administrator', 'Apply', apply)}
+      ${!file && action('administrator', 'Apply', apply)}
       ${draft !== null && action('administrator', 'Discard changes', () => change(null), 'Discard your changes?')}
-      ${script?.active && action('administrator', 'Delete', remove, `Delete ${name} and stop its rules?${ofFile}`)}
+      ${script?.active && !file && action('administrator', 'Delete', remove, `Delete ${name} and stop its rules?`)}
     </div>
     ${may('administrator') && form('Run test', tryMessage,
       field('Topic', 'topic', { required: true, placeholder: 'plant/7/temp' }),
@@ -161,7 +158,7 @@ function Script({ name }) {
     ${table([...(script?.versions ?? [])].reverse(), [
       ['Version', (one) => one.version],
       ['Created', (one) => `${clock(one.time)} (${one.from})`],
-      ['', (one) => (one.version === script?.active ? 'active' : rollBack(one)), 'right'],
+      ['', (one) => (one.version === script?.active ? 'active' : !file && rollBack(one)), 'right'],
     ])}
     ${asCommand(['primer', 'rule', 'test', 'FILE', '--last', '500'], url('/scripts/{name}', { name }))}`;
 }

@@ -105,8 +105,9 @@ pub enum Author {
 
 /// Stored definitions of one component, such as the bridges.
 ///
-/// A caller resolves and checks all changes, in all catalogs, before it stores any. No method waits for the disk or
-/// for another node, so a broker can apply its configuration before it accepts the first client.
+/// A caller resolves and checks all changes, in all catalogs, before it stores any. Only the methods that return a
+/// future wait for the disk or for another node, so a broker can apply its configuration before it accepts the
+/// first client.
 pub trait Catalog: Send + Sync {
     /// Returns the kinds of definitions in this catalog.
     fn kinds(&self) -> &'static [DefinitionKind];
@@ -135,7 +136,7 @@ pub trait Catalog: Send + Sync {
     }
 
     /// Stores the changes and puts them into effect. Never discards messages: a queue or log whose definition is
-    /// removed only loses its bindings.
+    /// removed only loses its bindings, and a device only its credentials and groups.
     ///
     /// # Errors
     /// Returns an error if a change cannot be stored. Earlier changes remain in effect.
@@ -146,11 +147,19 @@ pub trait Catalog: Send + Sync {
         value.clone()
     }
 
+    /// Runs any checks that need other nodes. Startup skips them, and [`flush`](Self::flush) then reports the failure.
+    fn check_cluster<'c>(&'c self, _changes: &'c CatalogChanges) -> CatalogFuture<'c> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Waits for any part of the stored changes that [`Node::sync`](crate::Node::sync) does not cover.
-    fn flush(&self) -> Pin<Box<dyn Future<Output = Result<(), CommandError>> + Send + '_>> {
+    fn flush<'c>(&'c self, _changes: &'c CatalogChanges) -> CatalogFuture<'c> {
         Box::pin(std::future::ready(Ok(())))
     }
 }
+
+/// Future returned by a [`Catalog`].
+pub type CatalogFuture<'c> = Pin<Box<dyn Future<Output = Result<(), CommandError>> + Send + 'c>>;
 
 /// Returns the settings that differ from their defaults.
 #[must_use]

@@ -17,8 +17,8 @@ use serde_json::{Map, Value};
 pub(crate) use self::router::write_json;
 pub use self::{
     catalog::{
-        Author, Catalog, CatalogChanges, DefinitionKey, DefinitionKind, Definitions, non_default_settings,
-        parse_definition,
+        Author, Catalog, CatalogChanges, CatalogFuture, DefinitionKey, DefinitionKind, Definitions,
+        non_default_settings, parse_definition,
     },
     changes::DefinitionChanges,
     command::{Command, Effect, Empty},

@@ -22,9 +22,9 @@ pub use crate::{
     budget::{Budget, Charge, Deposit},
     clock::{Clock, time_of, unix_ms_of},
     commands::{
-        Author, Caller, Catalog, CatalogChanges, Command, CommandContext, CommandError, CommandFuture, Commands,
-        DefinitionChanges, DefinitionKey, DefinitionKind, Definitions, Effect, Empty, ErrorCode, Router, execute,
-        non_default_settings, parse_definition, read_request, refuse, within,
+        Author, Caller, Catalog, CatalogChanges, CatalogFuture, Command, CommandContext, CommandError, CommandFuture,
+        Commands, DefinitionChanges, DefinitionKey, DefinitionKind, Definitions, Effect, Empty, ErrorCode, Router,
+        execute, non_default_settings, parse_definition, read_request, refuse, within,
     },
     definition::setting::{Setting, Settings},
     drops::Drops,

@@ -1,6 +1,6 @@
 //! The stored definitions of logs.
 
-use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer_diagnostic::Diagnostic;
 use serde_json::Value;
@@ -13,8 +13,8 @@ use super::{
     limits::{DECISION_S, RETRY},
 };
 use crate::commands::{
-    Author, Catalog, CatalogChanges, CommandError, DefinitionKey, DefinitionKind, Definitions, non_default_settings,
-    parse_definition,
+    Author, Catalog, CatalogChanges, CatalogFuture, CommandError, DefinitionKey, DefinitionKind, Definitions,
+    non_default_settings, parse_definition,
 };
 
 pub(crate) struct LogCatalog(pub(crate) Arc<LogHost>);
@@ -57,18 +57,36 @@ impl Catalog for LogCatalog {
         Ok(())
     }
 
-    fn flush(&self) -> Pin<Box<dyn Future<Output = Result<(), CommandError>> + Send + '_>> {
-        Box::pin(async {
-            let deadline = Instant::now() + Duration::from_secs(DECISION_S.into());
-            loop {
-                let Some(name) = self.0.logs().defined.lock().keys().next().cloned() else { return Ok(()) };
-                if Instant::now() >= deadline {
-                    let key = DefinitionKind::Log.key(&name);
-                    return Err(CommandError::unavailable(format!("{key} is still waiting for a quorum of nodes"))
-                        .with_hint("check `primer cluster status`; this node keeps trying until it is restarted"));
-                }
-                sleep(RETRY).await;
+    fn check_cluster<'c>(&'c self, changes: &'c CatalogChanges) -> CatalogFuture<'c> {
+        Box::pin(async move {
+            for (key, value) in changes {
+                let exists = self.0.logs().all().iter().any(|log| log.name() == key.name);
+                let Some(value) = value.as_ref().filter(|_| exists) else { continue };
+                let checked = self.0.log(&key.name)?.check_redefine(&parse_definition(value)?).await;
+                checked.map_err(|error| Diagnostic::from(error).context(key))?;
             }
+            Ok(())
+        })
+    }
+
+    fn flush<'c>(&'c self, changes: &'c CatalogChanges) -> CatalogFuture<'c> {
+        Box::pin(async move {
+            let deadline = Instant::now() + Duration::from_secs(DECISION_S.into());
+            for (key, value) in changes {
+                while self.0.logs().defined.lock().contains_key(&key.name) {
+                    if Instant::now() >= deadline {
+                        return Err(CommandError::unavailable(format!("{key} is still waiting for a quorum of nodes"))
+                            .with_hint("check `primer cluster status`; this node keeps trying until it is restarted"));
+                    }
+                    sleep(RETRY).await;
+                }
+                if value.is_some() && self.list().get(key) != value.as_ref() {
+                    return Err(
+                        CommandError::invalid(format!("failed to apply {key}")).with_hint("see the broker's log")
+                    );
+                }
+            }
+            Ok(())
         })
     }
 }

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use primer_core::queue::name;
 use primer_mesh::{
     link::endpoint::content::QUEUE_DEFINITIONS,
     queue::{Summary, wire::Message},
@@ -16,7 +17,7 @@ use primer_mesh::{
 use super::replication::replicator::DELETED;
 use crate::{
     cluster::Cluster,
-    definition::Definition,
+    definition::{Definition, Durability},
     queue::{QueueError, queues::Queues},
     table::{Table, TableError},
 };
@@ -38,6 +39,17 @@ pub(crate) fn store_patterns(queues: &Arc<Queues>, changes: &[(&str, Option<Defi
     }
     follow_patterns(queues, changes.iter().map(|(pattern, _)| *pattern));
     Ok(())
+}
+
+/// Makes the definition of an in-memory queue survive a restart, although the store has no record of the queue itself.
+/// It is stored as a pattern without wildcards, which is removed again once the queue is on disk or deleted.
+pub(crate) fn persist_in_memory_definition(queues: &Arc<Queues>, name: &str) -> Result<(), TableError> {
+    let definition = queues.find(name).map(|queue| Definition::clone(&queue.definition()));
+    let definition = definition.filter(|it| it.sync == Durability::Memory && queues.services.storage().is_some());
+    if name::is_for_operators(name) || definition.is_none() && queues.tables.value(PATTERNS, name).is_none() {
+        return Ok(());
+    }
+    store_patterns(queues, &[(name, definition)])
 }
 
 /// Applies the stored definitions of these patterns.

@@ -137,6 +137,14 @@ impl DefinitionFiles<'_> {
             // Rows with this node's name but another owner were left by the node that this one replaces.
             let is_stale =
                 if row.owner == owner { !files.contains_key(&row.key) } else { row.file.node.as_deref() == Some(node) };
+            if is_stale && row.owner != owner && !files.contains_key(&row.key) {
+                tracing::warn!(
+                    definition = %row.key,
+                    path = row.file.path,
+                    hint = "if you no longer need it, delete it with its `rm` command",
+                    "restored definition is not in this node's files; keeping it"
+                );
+            }
             if is_stale {
                 table.set(&row_key(&row.key, &row.owner), None).context(FAILED)?;
             }

@@ -39,7 +39,7 @@ fn a_configured_log_keeps_its_topics_and_is_read_from_any_start() {
     future.expect_no_publish_before_ping();
 
     scratch.write("primer.toml", "[logs.l]\nbind = ['other']\nmax_age = 'never'");
-    broker.hang_up_and_wait("setting=logs.l change=definition updated");
+    broker.hang_up_and_wait("setting=logs.l change=changed bind, max_age");
     publish_numbers(&broker, "other", 6..7);
     expect_numbers(&mut latest, 6..7);
     eventually("the definition has changed", || log(&broker, "show l")["definition"]["max_age"] == "never");

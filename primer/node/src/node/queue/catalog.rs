@@ -1,7 +1,7 @@
 //! The stored definitions of queues and of queue name patterns.
 
 use primer_core::queue::name;
-use primer_diagnostic::Diagnostic;
+use primer_diagnostic::{Context, Diagnostic};
 use serde_json::Value;
 
 use crate::{
@@ -10,9 +10,14 @@ use crate::{
         parse_definition,
     },
     definition::Definition,
-    node::Node,
-    queue::{QueueError, definitions, registry::check_definition},
+    node::{Node, queue::Queue},
+    queue::{
+        QueueError, definitions,
+        registry::{QUEUES_MAX, check_definition},
+    },
 };
+
+pub(super) const NOT_STORED: &str = "failed to store queue definition";
 
 pub(crate) struct QueueCatalog(pub(crate) Node);
 
@@ -43,7 +48,13 @@ impl Catalog for QueueCatalog {
     }
 
     fn check(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
-        let mut patterns = self.0.parts.queues.registry.patterns();
+        let registry = &self.0.parts.queues.registry;
+        let is_new = |key: &&DefinitionKey| !name::is_pattern(&key.name) && registry.get(&key.name).is_none();
+        if changes.keys().filter(is_new).count() > registry.names_left() {
+            return Err(QueueError::TooMany(QUEUES_MAX).into());
+        }
+        let old_patterns = registry.patterns();
+        let mut patterns = old_patterns.clone();
         for (DefinitionKey { name, .. }, value) in changes {
             let definition: Option<Definition> = value.as_ref().map(parse_definition).transpose()?;
             if name::is_pattern(name) {
@@ -57,6 +68,9 @@ impl Catalog for QueueCatalog {
             let gets_own = matches!(changes.get(&DefinitionKind::Queue.key(queue.name())), Some(Some(_)));
             if definition != *queue.definition() && !gets_own {
                 self.0.check_queue(queue.name(), &definition)?;
+                let pattern = old_patterns.closest(queue.name()).map(|pattern| DefinitionKind::Queue.key(pattern));
+                let removed = pattern.filter(|pattern| changes.get(pattern) == Some(&None));
+                removed.map_or(Ok(()), |pattern| check_fallback(queue, &pattern, &definition))?;
             }
         }
         Ok(())
@@ -74,13 +88,26 @@ impl Catalog for QueueCatalog {
                 }
                 (None, None) => {}
             }
+            definitions::persist_in_memory_definition(&self.0.parts.queues, name).context(NOT_STORED)?;
         }
         let parsed = patterns.into_iter().map(|(key, value)| {
             Ok::<_, Diagnostic>((key.name.as_str(), value.as_ref().map(parse_definition).transpose()?))
         });
         let patterns: Vec<_> = parsed.collect::<Result<_, _>>()?;
-        definitions::store_patterns(&self.0.parts.queues, &patterns).map_err(|error| error.to_string().into())
+        definitions::store_patterns(&self.0.parts.queues, &patterns).context(NOT_STORED)
     }
+}
+
+/// Checks that removing a pattern does not put a backlog under the lower limits of another pattern.
+fn check_fallback(queue: &Queue, removed: &DefinitionKey, new: &Definition) -> Result<(), Diagnostic> {
+    let old = queue.definition();
+    let is_lower = new.max_messages < old.max_messages || new.max_bytes < old.max_bytes;
+    if !is_lower || queue.shared_queue.state.lock().messages() == 0 {
+        return Ok(());
+    }
+    let name = queue.name();
+    Err(Diagnostic::new(format!("cannot remove {removed} because queue {name:?} would get lower limits"))
+        .with_hint(format!("drain the queue first, or add [{}]", DefinitionKind::Queue.key(name))))
 }
 
 /// Returns true if the queue's definition is derived from a bridge, a rule or a log.

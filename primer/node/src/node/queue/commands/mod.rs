@@ -6,9 +6,10 @@ pub(crate) mod counts;
 mod requests;
 
 use primer_core::{queue::name, topic::check_filter};
+use primer_diagnostic::Context;
 
 pub use self::{answers::*, counts::gather_counts, requests::*};
-use super::QueueInfo;
+use super::{QueueInfo, catalog::NOT_STORED};
 use crate::{
     clock::time_of,
     commands::{
@@ -16,7 +17,7 @@ use crate::{
         page::{MESSAGES_DEFAULT, PAGE_MAX, PageBuilder, within},
     },
     node::{Node, queue::Queue},
-    queue::{Browse, Page, QueueError},
+    queue::{Browse, Page, QueueError, definitions},
 };
 
 /// Maximum number of bytes of a request. Definitions of queues are small.
@@ -88,7 +89,7 @@ async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> Ou
         check_unmanaged(&node, &name)?;
     }
     let details = QueueDetails::of(&node.create_queue(&name, definition)?).await;
-    settle(&node, &name).await?;
+    settle_definition(&node, &name).await?;
     Ok(details)
 }
 
@@ -100,7 +101,7 @@ async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Ou
     check_unmanaged(&node, &name)?;
     check_pattern_unmanaged(&node, &queue)?;
     queue.redefine(definition.apply(&*queue.definition())?)?;
-    settle(&node, &name).await?;
+    settle_definition(&node, &name).await?;
     Ok(QueueDetails::of(&queue).await)
 }
 
@@ -109,7 +110,7 @@ async fn delete(node: Node, DeleteQueue { name }: DeleteQueue) -> Outcome<Remove
     existing(&node, &name)?;
     check_unmanaged(&node, &name)?;
     let messages = node.delete_queue(&name)? as u64;
-    settle(&node, &name).await?;
+    settle_definition(&node, &name).await?;
     Ok(RemovedMessages { name, messages })
 }
 
@@ -242,6 +243,12 @@ async fn catch_up(queues: &[Queue]) {
         // The answer of the leader brings its figures. Without one, the last figures have to do.
         let _ = answer.wait().await;
     }
+}
+
+/// Like [`settle`], after a queue was created, redefined or deleted.
+async fn settle_definition(node: &Node, name: &str) -> Outcome<()> {
+    definitions::persist_in_memory_definition(&node.parts.queues, name).context(NOT_STORED)?;
+    settle(node, name).await
 }
 
 /// Waits until the other nodes know the change of a queue, and the disk has it.
