@@ -1,5 +1,8 @@
 //! Text that a device controls, on its way to an operator's terminal, log or shell.
 
+// The options of `script`, which provides the terminal, are those of util-linux.
+#![cfg(target_os = "linux")]
+
 use std::process::Stdio;
 
 use primer_harness::{
@@ -34,7 +37,6 @@ fn on_terminal(broker: &Broker, words: &str) -> String {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 #[ignore = "slow"]
 fn payloads_are_escaped_on_terminal_only() {
     let place = Place::new();
