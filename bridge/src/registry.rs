@@ -155,9 +155,8 @@ impl Registry {
     ) -> Result<(), Diagnostic> {
         let table = self.node().shared_table(TABLE);
         let json = definition.map(|definition| Value::from(definition.to_keys()).to_string().into_bytes());
-        if table.get(name) != json {
-            table.set(name, json.as_deref()).context("failed to store bridge definition")?;
-        }
+        // An unchanged definition is written too, so that it wins over an earlier deletion across a partition.
+        table.set(name, json.as_deref()).context("failed to store bridge definition")?;
         state.read_at = None;
         self.tick(state);
         Ok(())

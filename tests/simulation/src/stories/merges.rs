@@ -674,3 +674,24 @@ fn a_subscription_at_a_box_that_has_started_in_1970_replaces_an_earlier_unsubscr
     publish(world, 0, "orders", "go");
     assert_eq!(payloads(world, &mut van), ["go"]);
 }
+
+/// Regression: creating a bridge that still existed on this side wrote nothing, so the earlier deletion won.
+#[test]
+fn repeated_bridge_creation_wins_over_earlier_deletion() {
+    let world = &mut World::start_with(0, 2, [Workload::Bridge].into(), Observers::default());
+    let definition = json!({"address": "mqtt://remote", "out": [{"topic": "unused"}]});
+    let create = json!({"command": "createBridge", "name": "spare", "definition": definition});
+    let run = |world: &mut World, at, command: &serde_json::Value| {
+        let response = world.command(at, "bridge", command);
+        assert!(response.get("error").is_none(), "{response}");
+        world.run(2 * SECOND);
+    };
+    run(world, 0, &create);
+    world.cut_off(0);
+    run(world, 1, &json!({"command": "deleteBridge", "name": "spare"}));
+    run(world, 0, &create);
+    world.heal();
+    world.await_whole();
+    world.run(2 * SECOND);
+    run(world, 1, &json!({"command": "getBridge", "name": "spare"}));
+}
