@@ -12,6 +12,7 @@ primer::internal::commands! {
     handler "bridge";
     Reads "listBridges": ListBridges => BridgeList;
     Reads "listAlarms": ListAlarms => Vec<Finding>;
+    Reads "listPinned": ListPinned => BTreeMap<String, String>;
     Reads "getBridge": GetBridge => BridgeDetails;
     Changes "createBridge": CreateBridge => BridgeDetails;
     Changes "updateBridge": UpdateBridge => BridgeDetails;
@@ -28,6 +29,8 @@ primer::internal::requests! {
     ListBridges { node: Option<String> }
     /// Lists the alarms of this node.
     ListAlarms {}
+    /// Returns the node of each bridge that may only run on one node.
+    ListPinned {}
     /// Returns a bridge with the figures of the cluster, or of one `node`.
     GetBridge { name: String, node: Option<String> }
     /// Changes the keys that `definition` has. `null` stands for the default.

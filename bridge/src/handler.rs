@@ -1,6 +1,9 @@
 //! Handler of the [commands](crate::commands) about bridges.
 
-use std::sync::{Arc, Weak, atomic::Ordering};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak, atomic::Ordering},
+};
 
 use primer::internal::{
     frontend::{Author, CommandError, DefinitionKind, Router, stored},
@@ -16,8 +19,8 @@ use crate::{
     cluster_stats::AskBridges,
     commands::{
         BridgeDetails, BridgeList, BridgeRetried, BridgeSynced, BridgeTrial, CreateBridge, DeleteBridge, GetBridge,
-        ListAlarms, ListBridges, PauseBridge, ResumeBridge, RetryBridge, SyncBridge, TestBridge, UpdateBridge,
-        WithBridge,
+        ListAlarms, ListBridges, ListPinned, PauseBridge, ResumeBridge, RetryBridge, SyncBridge, TestBridge,
+        UpdateBridge, WithBridge,
     },
     connection_check,
     definition::{BridgeDefinition, HIDDEN},
@@ -31,6 +34,7 @@ pub(crate) fn router(registry: Weak<Registry>) -> Router<Arc<Registry>> {
     Router::new(move || registry.upgrade())
         .on(list)
         .on(list_alarms)
+        .on(list_pinned)
         .on(get)
         .on(create)
         .on(update)
@@ -50,6 +54,14 @@ async fn list_alarms(registry: Arc<Registry>, _: ListAlarms) -> Result<Vec<Findi
     let mut alarms: Vec<Finding> = registry.statuses(|_| true).await.iter().flat_map(stats::alarms).collect();
     alarms.extend(certificate_alarms(&registry).await);
     Ok(alarms)
+}
+
+async fn list_pinned(registry: Arc<Registry>, _: ListPinned) -> Result<BTreeMap<String, String>, CommandError> {
+    let state = registry.state.lock();
+    let pinned = state.running.iter().filter_map(|(name, running)| {
+        Some((name.to_string(), running.supervisor.orders().plan.definition.node.clone()?))
+    });
+    Ok(pinned.collect())
 }
 
 /// Reads the certificate files each time, as a bridge does whenever it connects.

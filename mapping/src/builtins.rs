@@ -55,7 +55,8 @@ pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
             "Each rule has a key-value store that persists across messages and restarts. The sliding window \
              functions (`average`, `sum`, `min`, `max`, `count`) take a window size, which is either a number of \
              values (1 to 512) or a duration (`\"5m\"`). Each function keeps one window per key, so use different \
-             keys for different sizes. Time windows have a resolution of 1/256 of their length.",
+             keys for different sizes. Time windows have a resolution of 1/256 of their length. Durations are \
+             measured by `now()`, except in `rate_of`.",
             state::module(),
         ),
         section(

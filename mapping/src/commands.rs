@@ -231,7 +231,7 @@ pub struct RolledBack {
 }
 
 /// Rule problems that raise alarms.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct RuleProblems {
     /// IDs of suspended rules.
     pub suspended: Vec<String>,
@@ -241,6 +241,8 @@ pub struct RuleProblems {
     pub misspelled_fields: Vec<String>,
     /// Queued rules in which one sender delayed another within the past minute.
     pub delayed: Vec<DelayedRule>,
+    /// IDs of `silence` rules that cannot check some of their topics, because a node is unreachable.
+    pub paused_silence: Vec<String>,
 }
 
 /// Queued rule that spent so long on one sender's messages that another sender's message waited a second or more.

@@ -40,6 +40,8 @@ pub struct Origin {
     pub is_silent: bool,
     /// True if the message is the tick of a timer, and no publish.
     pub is_tick: bool,
+    /// ID of the cluster node that the publisher was connected to, if known. Only set for `silence` rules.
+    pub node: Option<u64>,
 }
 
 /// Message with copy-on-write content.

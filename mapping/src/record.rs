@@ -63,8 +63,7 @@ pub const REASONS: [&str; 4] = ["rejected", "max_deliveries", "overflow", "rule"
 pub fn to_json(message: &Msg) -> Value {
     let Content { topic, payload, qos, retain, properties, ttl, priority, key, id, origin } = message.content();
     // Only arriving messages are recorded, not the repeated last messages of silent topics.
-    let Origin { client, user, time_unix_ms, queue, position, attempt, hops, dead, is_silent: _, is_tick: _ } =
-        &**origin;
+    let Origin { client, user, time_unix_ms, queue, position, attempt, hops, dead, .. } = &**origin;
     let mut all = Map::new();
     let mut add = |name: &str, value: Value| drop(all.insert(name.to_owned(), value));
     add("topic", json!(topic.as_str()));
@@ -136,8 +135,7 @@ pub fn from_json(value: &Value) -> Result<Msg, RecordError> {
         attempt: all.number("attempt", 0, u64::from(u32::MAX))?.map_or(1, |attempt| attempt as u32),
         hops: all.number("hops", 0, 255)?.map_or(0, |hops| hops as u8),
         dead: all.get("dead").map(dead).transpose()?,
-        is_silent: false,
-        is_tick: false,
+        ..Origin::default()
     };
     Ok(Msg::new(Content {
         topic: topic.into(),

@@ -10,9 +10,9 @@ use crate::{
     limits::Limits,
     message::{Content, Msg, Origin, Stage},
     options::{Delivery, RuleOptions},
-    silence::{self, Silence, last_message},
+    silence::{self, Silence, last_message, unpaused_topics},
     source::Source,
-    state::{RuleState, heard},
+    state::{LastHeard, RuleState},
     timer::EVERY,
 };
 
@@ -127,11 +127,11 @@ impl Rule {
     #[must_use]
     pub fn silent(&self, state: &RuleState, running_ms: u64, messages_max: usize) -> Vec<Msg> {
         let Some(silence) = self.silence else { return Vec::new() };
-        let is_due = |(heard_ms, _): &(u64, &str)| heard_ms.saturating_add(silence.after_ms()) <= running_ms;
-        let mut due: Vec<(u64, &str)> = heard(state).filter(is_due).collect();
-        due.sort_unstable();
+        let is_due = |heard: &LastHeard<'_>| heard.running_ms.saturating_add(silence.after_ms()) <= running_ms;
+        let mut due: Vec<_> = unpaused_topics(state).filter(is_due).collect();
+        due.sort_by_key(|heard| heard.running_ms);
         due.truncate(messages_max);
-        due.into_iter().filter_map(|(_, topic)| last_message(state, topic)).collect()
+        due.into_iter().filter_map(|heard| last_message(state, heard.topic)).collect()
     }
 
     /// Returns the time at which the next topic after `from_ms` becomes silent. Both are running times of the
@@ -139,7 +139,10 @@ impl Rule {
     #[must_use]
     pub fn next_silence_ms(&self, state: &RuleState, from_ms: u64) -> Option<u64> {
         let after_ms = self.silence?.after_ms();
-        heard(state).map(|(heard_ms, _)| heard_ms.saturating_add(after_ms)).filter(|due_ms| *due_ms > from_ms).min()
+        unpaused_topics(state)
+            .map(|heard| heard.running_ms.saturating_add(after_ms))
+            .filter(|due_ms| *due_ms > from_ms)
+            .min()
     }
 }
 

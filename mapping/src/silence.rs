@@ -6,6 +6,9 @@
 //! does not count as silence, and changes of the wall clock have no effect.
 //!
 //! The state contains the last message of each topic that is not silent, under `~heard/TOPIC`.
+//!
+//! In a cluster, a topic's timer is paused while its publisher may be connected to an unreachable node. Each such
+//! outage is recorded under `~outage/NODE`, so that it survives a failover (docs/design/queues.md#time-in-rules).
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,8 +21,18 @@ use crate::{
     failure::{Failure, FailureReason},
     message::{Content, Msg, Origin},
     output::Verdict,
-    state::{HEARD, RuleState},
+    state::{HEARD, LastHeard, RuleState, StateChange, heard},
 };
+
+/// Key prefix for outages. The value is the running time at which the outage was noticed.
+pub(crate) const OUTAGE: &str = "~outage/";
+
+/// Key prefix for topics that were reported during an outage. If the device had only moved to the other side, the merge
+/// restores its `~heard` entry, and this one ensures that its next message still counts as a return.
+const REPORTED: &str = "~quiet/";
+
+/// Time after the start of an outage in which a rule may still be processing messages from before it, in milliseconds.
+const OUTAGE_BACKLOG_MS: u64 = 5_000;
 
 /// Parameters of a silence rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +49,8 @@ impl Silence {
     }
 }
 
-/// Running time and time of the publish; hops, QoS, retain; payload, properties; client, user.
-type Heard<'a> = (u64, u64, u8, u8, bool, &'a ByteSlice, &'a ByteSlice, Option<&'a str>, Option<&'a str>);
+/// Running time and node; time of the publish; hops, QoS, retain; payload, properties; client, user.
+type Heard<'a> = (u64, Option<u64>, u64, u8, u8, bool, &'a ByteSlice, &'a ByteSlice, Option<&'a str>, Option<&'a str>);
 
 /// Handles a message for a silence rule: a new message, or the last message of a silent topic.
 pub(crate) fn call(
@@ -55,13 +68,21 @@ pub(crate) fn call(
         if matches!(&called.result, Ok(verdict) if !matches!(verdict, Verdict::Retry(_))) {
             state.begin();
             state.remove(&heard);
+            if silence.tells_return && !Outage::all(state).is_empty() {
+                // The entry that was just removed has freed enough space.
+                let _ = state.put(&format!("{REPORTED}{topic}"), &[]);
+            }
             called.changes.append(&mut state.changes());
         }
         return called;
     }
-    let is_back = silence.tells_return && state.get(&heard).is_none();
+    let reported = silence.tells_return.then(|| format!("{REPORTED}{topic}"));
+    let is_back = reported.as_ref().is_some_and(|key| state.get(&heard).is_none() || state.get(key).is_some());
     let mut called = if is_back { executor.call(message, state, how) } else { CallResult::nothing(message) };
     state.begin_for(message.content().origin.user.as_deref());
+    if let Some(key) = &reported {
+        state.remove(key);
+    }
     if let Err(why) = listen(state, &heard, message, how.running_ms) {
         state.rollback();
         state.revert(&std::mem::take(&mut called.changes));
@@ -85,14 +106,112 @@ fn listen(state: &mut RuleState, key: &str, message: &Msg, running_ms: u64) -> R
     let client = origin.client.as_deref();
     let user = origin.user.as_deref();
     let heard: Heard<'_> =
-        (running_ms, origin.time_unix_ms, origin.hops, *qos, *retain, payload, properties, client, user);
+        (running_ms, origin.node, origin.time_unix_ms, origin.hops, *qos, *retain, payload, properties, client, user);
     let value = minicbor::to_vec(heard).map_err(|error| error.to_string())?;
     state.put(key, &value).map_err(|full| full.to_string())
 }
 
+/// Period in which a cluster node is unreachable.
+#[derive(Debug, Clone, Copy)]
+struct Outage {
+    node: u64,
+    since_running_ms: u64,
+}
+
+impl Outage {
+    fn all(state: &RuleState) -> Vec<Self> {
+        let decode = |(key, value): (&str, &[u8])| {
+            let node = u64::from_str_radix(key.strip_prefix(OUTAGE)?, 16).ok()?;
+            Some(Self { node, since_running_ms: minicbor::decode(value).ok()? })
+        };
+        state.beginning_with(OUTAGE).filter_map(decode).collect()
+    }
+
+    fn key(node: u64) -> String {
+        format!("{OUTAGE}{node:016x}")
+    }
+
+    /// Returns true if a message shows that its publisher can reach this side of the outage.
+    fn is_reachable(self, heard: &LastHeard<'_>) -> bool {
+        match heard.node {
+            Some(node) => node != self.node && heard.running_ms > self.since_running_ms,
+            None => heard.running_ms > self.since_running_ms.saturating_add(OUTAGE_BACKLOG_MS),
+        }
+    }
+}
+
+/// Returns the topics whose timers are running.
+pub(crate) fn unpaused_topics(state: &RuleState) -> impl Iterator<Item = LastHeard<'_>> {
+    let with_traffic = |outage: Outage| (outage, heard(state).any(|heard| outage.is_reachable(&heard)));
+    let outages: Vec<_> = Outage::all(state).into_iter().map(with_traffic).collect();
+    heard(state).filter(move |heard| {
+        outages.iter().all(|(outage, has_traffic)| match heard.node {
+            // If nothing has arrived at all, this node may be the one that was unplugged, and its devices have moved.
+            Some(node) => node != outage.node && *has_traffic,
+            None => outage.is_reachable(heard),
+        })
+    })
+}
+
+/// Returns true if an outage has paused the timer of any topic.
+pub(crate) fn has_paused_topics(state: &RuleState) -> bool {
+    unpaused_topics(state).count() < heard(state).count()
+}
+
+/// Reachability of the other brokers, as seen from the node that runs a rule.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Reachability {
+    /// IDs of the brokers whose messages do not arrive, or arrive late.
+    pub(crate) unreachable: Vec<u64>,
+    /// True while messages and state from a node that has just reconnected may still be in flight.
+    pub(crate) is_merging: bool,
+}
+
+/// Pauses the timers of topics on unreachable nodes, and resumes them once those nodes are back or have been removed.
+///
+/// Returns the state changes, or `None` if the state is too full to record them. No topic may be reported in that case.
+pub(crate) fn track_outages(state: &mut RuleState, nodes: &Reachability, now: CallOptions) -> Option<Vec<StateChange>> {
+    state.begin();
+    if update_outages(state, nodes, now).is_none() {
+        state.rollback();
+        return None;
+    }
+    Some(state.changes())
+}
+
+fn update_outages(state: &mut RuleState, nodes: &Reachability, now: CallOptions) -> Option<()> {
+    let CallOptions { running_ms, now_unix_ms, .. } = now;
+    let is_over = |outage: &Outage| !nodes.is_merging && !nodes.unreachable.contains(&outage.node);
+    for outage in Outage::all(state).into_iter().filter(is_over) {
+        state.remove(&Outage::key(outage.node));
+        let paused_ms = running_ms.saturating_sub(outage.since_running_ms);
+        let paused = heard(state).filter(|heard| heard.node.is_none_or(|node| node == outage.node));
+        for key in paused.map(|heard| format!("{HEARD}{}", heard.topic)).collect::<Vec<_>>() {
+            let mut last: Heard<'_> = minicbor::decode(state.get(&key)?).ok()?;
+            let (heard_ms, _, published_unix_ms, ..) = &mut last;
+            // The other side of a partition has its own running time, which can be behind. Its entries would look too old.
+            let by_wall_clock_ms = running_ms.saturating_sub(now_unix_ms.saturating_sub(*published_unix_ms));
+            *heard_ms = heard_ms.saturating_add(paused_ms).max(by_wall_clock_ms).min(running_ms);
+            let value = minicbor::to_vec(last).ok()?;
+            state.replace(&key, &value);
+        }
+        let reported = state.beginning_with(REPORTED).filter_map(|(key, _)| key.strip_prefix(REPORTED));
+        let still_silent = reported.filter(|topic| state.get(&format!("{HEARD}{topic}")).is_none());
+        for key in still_silent.map(|topic| format!("{REPORTED}{topic}")).collect::<Vec<_>>() {
+            state.remove(&key);
+        }
+    }
+    for key in nodes.unreachable.iter().map(|node| Outage::key(*node)) {
+        if state.get(&key).is_none() {
+            state.put(&key, &minicbor::to_vec(running_ms).ok()?).ok()?;
+        }
+    }
+    Some(())
+}
+
 pub(crate) fn last_message(state: &RuleState, topic: &str) -> Option<Msg> {
     let kept = state.get(&format!("{HEARD}{topic}"))?;
-    let (_, time_unix_ms, hops, qos, retain, payload, properties, client, user) =
+    let (_, _, time_unix_ms, hops, qos, retain, payload, properties, client, user) =
         minicbor::decode::<Heard<'_>>(kept).ok()?;
     let client = client.map(Arc::from);
     let user = user.map(Arc::from);

@@ -47,7 +47,9 @@ impl Bench {
     }
 
     pub(crate) fn set_now(&self, now_unix_ms: u64) {
-        self.call.lock().now_unix_ms = now_unix_ms;
+        let mut call = self.call.lock();
+        call.now_unix_ms = now_unix_ms;
+        Arc::make_mut(&mut call.origin).time_unix_ms = now_unix_ms;
     }
 
     pub(crate) fn with_rule_state<R>(&self, act: impl FnOnce(&mut RuleState) -> R) -> R {

@@ -10,6 +10,7 @@ mod message;
 mod silence;
 mod spellings;
 mod threads;
+mod time;
 
 use crate::{
     CallOptions, CallResult, Content, Failure, Host, LoadErrors, Msg, Origin, Rule, RuleState, Ruleset, Verdict,

@@ -459,10 +459,11 @@ pub(crate) struct Cluster {
     /// - Needs a restart.
     #[config(default = "accept")]
     pub(crate) under_replicated: UnderReplicated,
-    /// When a follower's copy counts as stored: once it is in memory, or once it is on disk (batch).
+    /// When a follower's copy counts as stored: once it is on disk (batch), or once it is in memory. With memory, a
+    /// power failure of both nodes that also destroys a disk can lose the latest messages.
     ///
     /// - Needs a restart.
-    #[config(default = "memory")]
+    #[config(default = "batch")]
     pub(crate) copy_sync: CopySync,
     /// Type of network between the nodes. An unresponsive node is considered down after 3s on a LAN and after 30s on a
     /// WAN. WAN mode also sends far fewer heartbeats between zones.

@@ -396,7 +396,8 @@ pub(crate) mod message_functions {
         optional(msg.content().origin.queue.as_ref())
     }
 
-    /// The message's position in its queue. In an `ingress` rule, a running count of publishes.
+    /// The message's position in its queue. In an `ingress` rule, a running count of publishes. In a rule on a log, the
+    /// record's offset, or a number from 2^62 up for a provisional record.
     #[rhai_fn(get = "position", pure)]
     pub fn position(msg: &mut Msg) -> i64 {
         i64::try_from(msg.content().origin.position).unwrap_or(i64::MAX)

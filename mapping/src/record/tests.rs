@@ -40,8 +40,7 @@ fn origin() -> impl Strategy<Value = Origin> {
             attempt,
             hops,
             dead,
-            is_silent: false,
-            is_tick: false,
+            ..Origin::default()
         },
     )
 }

@@ -180,12 +180,12 @@ async fn list_functions(shared: Arc<Shared>, _: ListFunctions) -> Result<Functio
 
 async fn list_problems(shared: Arc<Shared>, _: ListProblems) -> Result<RuleProblems, CommandError> {
     let now_ms = shared.node.backend().clock().now_ms();
-    let mut problems =
-        RuleProblems { suspended: Vec::new(), failing: Vec::new(), misspelled_fields: Vec::new(), delayed: Vec::new() };
+    let mut problems = RuleProblems::default();
     for instance in shared.instances() {
         problems.failing.extend(instance.failing(now_ms));
         problems.delayed.extend(instance.sender_delay.lock().recent(&instance.id, now_ms));
         problems.suspended.extend(instance.breaker.is_on(now_ms).then(|| instance.id.to_string()));
+        problems.paused_silence.extend(instance.has_paused_topics().then(|| instance.id.to_string()));
         let fields = instance.rule().missing_fields();
         let misspelled = fields.iter().filter(|field| field.is_misspelled && field.is_persistent());
         problems.misspelled_fields.extend(misspelled.map(|field| format!("rule {:?}, {field}", instance.id)));

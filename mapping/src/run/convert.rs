@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use primer::{
-    Delivery, Message,
+    Delivery, Message, NodeId,
     internal::frontend::{Arriving, Product},
 };
 use primer_core::address::DELAYED;
@@ -14,8 +14,8 @@ use crate::{
     source::Source,
 };
 
-/// Converts a message of a queue for a rule.
-pub(crate) fn of_delivery(delivery: &Delivery, now_ms: u64) -> Msg {
+/// Converts a message of a queue for a rule. See [`Origin::node`] for `node`.
+pub(crate) fn of_delivery(delivery: &Delivery, now_ms: u64, node: Option<NodeId>) -> Msg {
     let message = delivery.message();
     let item = delivery.envelope();
     let sent = item.sent();
@@ -31,6 +31,7 @@ pub(crate) fn of_delivery(delivery: &Delivery, now_ms: u64) -> Msg {
         dead,
         is_silent: false,
         is_tick: false,
+        node: node.map(|node| node.0),
     };
     let left_ms = message.expires_at_ms().saturating_sub(now_ms);
     let expires = message.expires_at_ms() != primer_core::message::NEVER_MS;

@@ -26,6 +26,7 @@ use crate::{
     failure::FailureReason,
     message::Msg,
     rule::Rule,
+    silence,
     state::{RuleState, StateChange},
 };
 
@@ -109,6 +110,18 @@ impl RuleInstance {
             return self.table.entries("");
         }
         self.state.lock().entries().map(|(key, value)| (key.to_owned(), value.to_vec())).collect()
+    }
+
+    /// Returns true if this is a silence rule that cannot check some of its topics, because a node is unreachable.
+    pub(crate) fn has_paused_topics(&self) -> bool {
+        let rule = self.rule();
+        if rule.silence().is_none() || self.table.entries(silence::OUTAGE).is_empty() {
+            return false;
+        }
+        if self.is_outdated() {
+            return silence::has_paused_topics(&read_state(&self.table, &rule));
+        }
+        silence::has_paused_topics(&self.state.lock())
     }
 
     /// Returns the current version of the rule.

@@ -1,13 +1,14 @@
 //! Rules on a log. At the head of the log, a group of the rule fills the rule's own queue, a few batches ahead.
+//! While the log is unavailable, each replica continues with the provisional records in its own outbox.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use primer::{GroupOptions, Message, Mode, Node, Order, Start, internal::frontend::unix_ms_of, log::Record};
+use primer::{GroupOptions, Log, Message, Mode, Node, Order, Start, internal::frontend::unix_ms_of, log::Record};
 use tokio::time::{sleep, timeout};
 
 /// Maximum number of records that are moved at a time.
 const PREFETCH: u32 = 512;
-/// Interval at which a node checks whether it is the head, and pause after a refusal.
+/// Interval at which a node checks whether it should feed the queue, and pause after a refusal.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,13 +31,22 @@ impl LogSource {
         }
     }
 
+    /// Returns the number of records that the rule is behind by, or 0 if it is keeping up or the log is unavailable.
+    pub(crate) fn backlog(&self, node: &Node) -> usize {
+        let log = node.log_infos().into_iter().find(|log| log.name == self.log && log.is_current && !log.is_blocked);
+        let group = log.and_then(|log| log.groups.into_iter().find(|group| group.name == self.group));
+        // The lag is as of the last commit, so it still includes the latest batch.
+        let lag = group.map_or(0, |group| group.lag.saturating_sub(PREFETCH.into()));
+        usize::try_from(lag).unwrap_or(usize::MAX)
+    }
+
     async fn feed(&self, node: &Node, queue: &str) -> Option<()> {
-        let log = node.log(&self.log).ok().filter(primer::Log::is_head)?;
+        let log = node.log(&self.log).ok().filter(|log| self.is_feeder(log))?.provisional();
         let queue = node.find_queue(queue)?;
         let group = log.group(&self.group).options(GroupOptions { mode: self.mode, order: Order::Any });
         let mut consumer =
             group.from(if self.from_now { Start::Latest } else { Start::Earliest }).consume(PREFETCH).ok()?;
-        while log.is_head() {
+        while self.is_feeder(&log) {
             if queue.info().messages > 4 * PREFETCH as usize {
                 sleep(Duration::from_millis(10)).await;
             } else if let Ok(batch) = timeout(PAUSE, consumer.next_batch(PREFETCH as usize)).await {
@@ -55,6 +65,12 @@ impl LogSource {
             }
         }
         Some(())
+    }
+
+    /// Returns true if this node should feed the queue. While the log is available, only its head does, which keeps
+    /// the records in order.
+    fn is_feeder(&self, log: &Log) -> bool {
+        log.is_head() || self.mode == Mode::AtLeastOnce && log.serves_provisional_records()
     }
 }
 

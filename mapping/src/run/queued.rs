@@ -203,7 +203,10 @@ fn work(shared: &Shared, instance: &RuleInstance, batch: Vec<Delivery>) -> Worke
     let mut rest = batch.into_iter();
     for delivery in rest.by_ref() {
         let clock = shared.node.backend().clock();
-        let message = convert::as_record(rule.source(), convert::of_delivery(&delivery, clock.now_ms()));
+        // The output of a rule, or a record from a log, enters this queue on a node that need not be its publisher's.
+        let needs_node = rule.silence().is_some() && rule.source().log().is_none() && delivery.sent().hops == 0;
+        let node = needs_node.then(|| delivery.origin_node()).flatten();
+        let message = convert::as_record(rule.source(), convert::of_delivery(&delivery, clock.now_ms(), node));
         let (unix_ms, now_ms) = (clock.unix_ms(), clock.now_ms());
         let mut called = instance.call(&rule, &message, &mut state, unix_ms, now_ms, &shared.tracers);
         instance.sender_delay.lock().record(&message.content().origin, unix_ms, called.took, now_ms);

@@ -92,10 +92,12 @@ impl RuleQueue {
         }
     }
 
-    /// Returns the number of unfinished messages of the rule, without delayed messages.
+    /// Returns the number of unfinished messages of the rule, without delayed messages. For a rule on a log, this
+    /// includes the records that have not reached its queue yet.
     pub(crate) fn deliverable(&self, node: &Node) -> usize {
         let group = node.find_queue(&self.queue).and_then(|queue| queue.group(&self.group).ok()?.info());
-        group.map_or(0, |group| group.stats.pending.saturating_sub(group.stats.waiting))
+        let queued = group.map_or(0, |group| group.stats.pending.saturating_sub(group.stats.waiting));
+        queued + self.feed.as_ref().map_or(0, |feed| feed.backlog(node))
     }
 
     /// Creates the queue and the group if they are missing, and starts to consume.

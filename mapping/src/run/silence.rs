@@ -16,7 +16,12 @@ use super::{
     rule_queue::RuleQueue,
     stats::Stats,
 };
-use crate::{executor::CallResult, output::Verdict, state::StateChange};
+use crate::{
+    executor::{CallOptions, CallResult},
+    output::Verdict,
+    silence::{Reachability, track_outages},
+    state::StateChange,
+};
 
 /// Maximum time between two checks. A check also records the running time of the rule.
 const LOOK_MAX: Duration = Duration::from_secs(60);
@@ -34,6 +39,10 @@ const IDLE: Duration = Duration::from_secs(3600);
 /// Time without messages after which the messages to process before the check are counted again.
 const COUNT_AGAIN: Duration = Duration::from_secs(1);
 
+/// Longest time from the failure of the node that runs a rule until another node takes over, in milliseconds. A tick
+/// from that period is repeated, because the failed node may have missed it.
+const FAILOVER_MS: u64 = 10_000;
+
 /// Schedule of the checks for silent topics.
 #[derive(Debug)]
 pub(crate) struct Watch {
@@ -41,11 +50,13 @@ pub(crate) struct Watch {
     /// Number of messages to process before the check, and the running time when the check was due. The messages were
     /// already in the queue at that time, so their topics are not silent.
     first: Option<(usize, u64)>,
+    /// Reachability of the other nodes at the last check of a silence rule.
+    nodes: Reachability,
 }
 
 impl Watch {
     pub(crate) fn new() -> Self {
-        Self { look_at: Instant::now(), first: None }
+        Self { look_at: Instant::now(), first: None, nodes: Reachability::default() }
     }
 
     /// Waits until the next check is due. Returns earlier if the rule has changed, because its silence
@@ -79,15 +90,18 @@ impl Watch {
 
     /// Calls the rule for all silent topics, if a check is due.
     pub(crate) async fn look(&mut self, shared: &Arc<Shared>, instance: &Arc<RuleInstance>, consumer: &Consumer) {
-        if Instant::now() < self.look_at && !instance.is_outdated() {
+        let rule = instance.rule();
+        let nodes = rule.silence().map(|_| reachability(shared)).unwrap_or_default();
+        if Instant::now() < self.look_at && !instance.is_outdated() && nodes == self.nodes {
             return;
         }
-        let rule = instance.rule();
         if !rule.needs_clock() {
             self.look_at = Instant::now() + IDLE;
             return;
         }
         if !consumer.is_active() {
+            let handled_unix_ms = shared.node.backend().clock().unix_ms().saturating_sub(FAILOVER_MS);
+            instance.ticked_unix_ms.fetch_max(handled_unix_ms, Ordering::Relaxed);
             self.first = None;
             self.look_at = Instant::now() + COUNT_AGAIN;
             return;
@@ -101,23 +115,35 @@ impl Watch {
         });
         if left == 0 {
             self.first = None;
-            self.look_at = Instant::now() + look(shared, instance, running_ms).await;
+            self.look_at = Instant::now() + look(shared, instance, running_ms, nodes.clone()).await;
+            self.nodes = nodes;
         }
     }
 }
 
+fn reachability(shared: &Shared) -> Reachability {
+    let Some(cluster) = shared.node.cluster() else { return Reachability::default() };
+    let membership = cluster.membership();
+    let other_brokers = membership.members().iter().skip(1).filter(|member| member.has_clients());
+    let unreachable = other_brokers.filter(|member| !member.is_steady || member.is_slow);
+    Reachability {
+        unreachable: unreachable.map(|member| member.candidate.node.0).collect(),
+        is_merging: membership.is_merging(shared.node.backend().clock().now_ms()),
+    }
+}
+
 /// Calls the rule for topics that are due and commits the results. Returns the time until the next check.
-async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u64) -> Duration {
+async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u64, nodes: Reachability) -> Duration {
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(instance);
-    let Ok(Looked { calls, noted, has_more, ticked_unix_ms }) =
-        primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms)).await
+    let Ok(Looked { outages, calls, noted, has_more, ticked_unix_ms }) =
+        primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms, &nodes)).await
     else {
         tracing::error!("panic during silence or timer check; retrying later");
         return RETRY;
     };
     let mut transaction = shared.node.transaction();
-    let mut changes = Vec::new();
+    let mut changes = outages;
     let mut outputs = 0;
     let mut pause = LOOK_MAX;
     // Topics whose calls always fail must not delay the others.
@@ -183,6 +209,8 @@ fn until_next(shared: &Shared, instance: &RuleInstance, running_ms: u64, pause: 
 
 /// Results of a check.
 struct Looked {
+    /// State changes that pause or resume timers. They precede the calls.
+    outages: Vec<StateChange>,
     calls: Vec<CallResult>,
     /// Record of the rule's running time, if one was made.
     noted: Vec<StateChange>,
@@ -193,12 +221,14 @@ struct Looked {
 }
 
 /// Calls the rule for topics that are due until the time slice is over.
-fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64) -> Looked {
+fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64, nodes: &Reachability) -> Looked {
     let begun = Instant::now();
     let clock = shared.node.backend().clock();
     let rule = instance.rule();
     let mut state = instance.state.lock();
-    let mut due = rule.silent(&state, running_ms, BATCH_MAX);
+    let now = CallOptions { now_unix_ms: clock.unix_ms(), running_ms, is_traced: false };
+    let outages = track_outages(&mut state, nodes, now);
+    let mut due = if outages.is_some() { rule.silent(&state, running_ms, BATCH_MAX) } else { Vec::new() };
     // Only the messages up to the time at which the check was due have been processed.
     let late_ms = instance.running_ms(clock.now_ms()).saturating_sub(running_ms);
     let due_unix_ms = clock.unix_ms().saturating_sub(late_ms);
@@ -232,5 +262,5 @@ fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64) -> Looked {
     }
     let is_tick_unfinished = ticked_unix_ms.is_some() && calls.iter().any(crate::timer::has_more);
     let has_more = calls.len() < due.len() || due.len() == BATCH_MAX || is_tick_unfinished;
-    Looked { calls, noted, has_more, ticked_unix_ms }
+    Looked { outages: outages.unwrap_or_default(), calls, noted, has_more, ticked_unix_ms }
 }

@@ -203,6 +203,15 @@ impl RuleState {
         Ok(())
     }
 
+    /// Replaces the value of an existing key if there is enough space. The entry still counts for the same user.
+    pub(crate) fn replace(&mut self, key: &str, value: &[u8]) {
+        let Some(tenant) = self.entries.get(key).map(|entry| entry.tenant) else { return };
+        if self.room(key, value.len()).is_ok() {
+            self.note(key);
+            self.store(key, Some(Entry { value: value.into(), tenant }));
+        }
+    }
+
     /// Removes a key. Returns true if the key existed.
     pub(crate) fn remove(&mut self, key: &str) -> bool {
         let there = self.entries.contains_key(key);
@@ -286,7 +295,7 @@ impl RuleState {
     #[must_use]
     pub fn running_ms(&self) -> u64 {
         let noted = self.get(RUNNING).and_then(|kept| minicbor::decode(kept).ok()).unwrap_or(0);
-        heard(self).map(|(heard_ms, _)| heard_ms).fold(noted, u64::max)
+        heard(self).map(|heard| heard.running_ms).fold(noted, u64::max)
     }
 
     /// Records the running time of the rule, so that silences continue from there after a restart.
@@ -297,12 +306,25 @@ impl RuleState {
     }
 }
 
-/// Returns the topics that are not silent, each with the time of its last message.
-pub(crate) fn heard(state: &RuleState) -> impl Iterator<Item = (u64, &str)> {
+/// When and where the last message of a topic arrived.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LastHeard<'s> {
+    pub(crate) topic: &'s str,
+    pub(crate) running_ms: u64,
+    /// See [`Origin::node`](crate::Origin::node).
+    pub(crate) node: Option<u64>,
+}
+
+/// Returns the topics that have not been reported as silent.
+pub(crate) fn heard(state: &RuleState) -> impl Iterator<Item = LastHeard<'_>> {
     state.beginning_with(HEARD).filter_map(|(key, value)| {
         let mut decoder = minicbor::Decoder::new(value);
         decoder.array().ok()?;
-        Some((decoder.u64().ok()?, key.strip_prefix(HEARD)?))
+        Some(LastHeard {
+            topic: key.strip_prefix(HEARD)?,
+            running_ms: decoder.u64().ok()?,
+            node: decoder.decode().ok()?,
+        })
     })
 }
 

@@ -173,9 +173,10 @@ fn put_timed(state: &mut RuleState, kept_under: &str, end_unix_ms: u64, number: 
     Ok(state.put(kept_under, &minicbor::to_vec((end_unix_ms, number)).map_err(|_| broken())?)?)
 }
 
-/// Returns true if the time under a key is less than `length` ago.
+/// Returns true if the time under a key is less than `length` ago. A time in the future is from a clock that was ahead,
+/// and must not count as recent for longer than `length`.
 fn is_recent(state: &RuleState, kept_under: &str, now: u64, length: u64) -> bool {
-    state.get(kept_under).and_then(read_timed).is_some_and(|time| now.saturating_sub(time) < length)
+    state.get(kept_under).and_then(read_timed).is_some_and(|time| now.abs_diff(time) < length)
 }
 
 /// Returns the key prefix of all identifiers known under a key. The prefix contains the length of the key, to separate
@@ -388,23 +389,23 @@ mod state_functions {
         Ok(take(&ctx, key, &Dynamic::ONE, &window.into())?.sum() / seconds)
     }
 
-    /// Returns the rate of change per second since the previous value. Returns `()` for the first value, or if no time
-    /// has passed.
+    /// Returns the rate of change per second since the previous value, based on the publish times of the two messages.
+    /// Returns `()` for the first value, or if the message was not published after the previous one.
     #[rhai_fn(return_raw, pure)]
     pub fn rate_of(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, value: Dynamic) -> Outcome<Dynamic> {
-        within(&ctx, key, |state, now| {
+        // A backlog is processed much faster than it was published, so the time of the call would inflate the rate.
+        let published = with_call(&ctx, |call| call.origin.time_unix_ms)?;
+        within(&ctx, key, |state, _| {
             let value = number(&value)?;
             let kept_under = kept_under("rate_of", key);
             let last = super::get(state, &kept_under)?;
-            if let Some((time, _)) = last
-                && time >= now
-            {
+            if last.as_ref().is_some_and(|(time, _)| *time == published) {
                 return Ok(Dynamic::UNIT);
             }
-            super::set(state, now, &kept_under, &value.into())?;
-            Ok(last.map_or(Dynamic::UNIT, |(time, last)| {
+            super::set(state, published, &kept_under, &value.into())?;
+            Ok(last.filter(|(time, _)| *time < published).map_or(Dynamic::UNIT, |(time, last)| {
                 #[expect(clippy::cast_precision_loss, reason = "times are far below 2^53 milliseconds")]
-                let seconds = (now - time) as FLOAT / 1000.0;
+                let seconds = (published - time) as FLOAT / 1000.0;
                 Dynamic::from_float((value - as_float(&last).unwrap_or(value)) / seconds)
             }))
         })

@@ -1,11 +1,20 @@
-//! Script functions for tumbling windows. A window is kept under `~window/END/KEY`, so that the closed ones come first.
+//! Script functions for tumbling windows (docs/design/queues.md#time-in-rules).
+//!
+//! A window is stored under `~window/END/KEY`, so that windows sort by their end. The *watermark* is the end of the
+//! last window that has closed. No window that ends at or before the watermark is opened again.
 
+use primer::internal::cluster::CLOCKS_APART_MS;
 use rhai::{Array, Dynamic, Map, Module, NativeCallContext, plugin::*};
 
-use super::script::{Outcome, StateHandle, broken, int, length_ms, number, within};
-use crate::call::with_call;
+use super::{
+    RuleState,
+    script::{Outcome, StateHandle, broken, int, length_ms, number, within},
+};
+use crate::call::{CallState, with_call};
 
 pub(crate) const PREFIX: &str = "~window/";
+
+const WATERMARK: &str = "~watermark";
 
 /// Maximum number of closed windows that one call gets, so that the time of a call does not grow with the site.
 pub(crate) const CLOSED_MAX: usize = 100;
@@ -15,6 +24,8 @@ pub(crate) const CLOSED_MAX: usize = 100;
 struct Summary {
     begin_unix_ms: u64,
     count: u32,
+    /// Number of values, included in `count`, whose own window had already closed.
+    late: u32,
     sum: f64,
     min: f64,
     max: f64,
@@ -22,16 +33,16 @@ struct Summary {
 
 impl Summary {
     const fn empty(begin_unix_ms: u64) -> Self {
-        Self { begin_unix_ms, count: 0, sum: 0.0, min: f64::INFINITY, max: f64::NEG_INFINITY }
+        Self { begin_unix_ms, count: 0, late: 0, sum: 0.0, min: f64::INFINITY, max: f64::NEG_INFINITY }
     }
 
     fn read(kept: &[u8]) -> Option<Self> {
-        let (begin_unix_ms, count, sum, min, max) = minicbor::decode(kept).ok()?;
-        Some(Self { begin_unix_ms, count, sum, min, max })
+        let (begin_unix_ms, count, late, sum, min, max) = minicbor::decode(kept).ok()?;
+        Some(Self { begin_unix_ms, count, late, sum, min, max })
     }
 
     fn write(self) -> Option<Vec<u8>> {
-        minicbor::to_vec((self.begin_unix_ms, self.count, self.sum, self.min, self.max)).ok()
+        minicbor::to_vec((self.begin_unix_ms, self.count, self.late, self.sum, self.min, self.max)).ok()
     }
 
     fn add(&mut self, value: f64) {
@@ -46,6 +57,7 @@ impl Summary {
             ("key".into(), key.into()),
             ("time".into(), int(self.begin_unix_ms).into()),
             ("count".into(), int(self.count.into()).into()),
+            ("late".into(), int(self.late.into()).into()),
             ("sum".into(), self.sum.into()),
             ("average".into(), (self.sum / f64::from(self.count)).into()),
             ("min".into(), self.min.into()),
@@ -60,6 +72,19 @@ fn split(kept_under: &str) -> Option<(u64, &str)> {
     Some((end.parse().ok()?, key))
 }
 
+/// Returns the publish time of the call's message, but no time in the future. A node whose clock is ahead would
+/// otherwise close windows early.
+fn event_time_unix_ms(call: &CallState) -> u64 {
+    call.origin.time_unix_ms.min(call.now_unix_ms)
+}
+
+/// Returns the watermark. It is ignored after the clock has been set back by a minute or more, because no window would
+/// close until the clock had caught up.
+fn watermark_unix_ms(state: &RuleState, now_unix_ms: u64) -> u64 {
+    let stored = state.get(WATERMARK).and_then(|value| minicbor::decode::<u64>(value).ok());
+    stored.filter(|watermark| watermark.saturating_sub(now_unix_ms) < CLOCKS_APART_MS).unwrap_or(0)
+}
+
 pub(crate) fn module() -> Module {
     exported_module!(tumbling_functions)
 }
@@ -72,7 +97,7 @@ pub(crate) fn module() -> Module {
 )]
 mod tumbling_functions {
     /// Adds a number to the key's window that contains the message's publish time. `length` is a duration such as
-    /// `"1m"`.
+    /// `"1m"`. If that window has already closed, the number is added to the oldest open window and counted as `late`.
     #[rhai_fn(return_raw, pure)]
     pub fn collect(
         ctx: NativeCallContext,
@@ -81,24 +106,26 @@ mod tumbling_functions {
         value: Dynamic,
         length: &str,
     ) -> Outcome<()> {
-        let time_unix_ms = with_call(&ctx, |call| call.origin.time_unix_ms)?;
-        within(&ctx, key, |state, _| {
+        let time_unix_ms = with_call(&ctx, |call| event_time_unix_ms(call))?;
+        within(&ctx, key, |state, now_unix_ms| {
             let length_ms = length_ms(length)?;
-            let begin_unix_ms = time_unix_ms - time_unix_ms % length_ms;
+            let start_of = |unix_ms: u64| unix_ms - unix_ms % length_ms;
+            let begin_unix_ms = start_of(time_unix_ms.max(watermark_unix_ms(state, now_unix_ms)));
             let kept_under = format!("{PREFIX}{:015}/{key}", begin_unix_ms.saturating_add(length_ms));
             let mut summary = state.get(&kept_under).and_then(Summary::read).unwrap_or(Summary::empty(begin_unix_ms));
             summary.add(number(&value)?);
+            summary.late = summary.late.saturating_add(u32::from(time_unix_ms < begin_unix_ms));
             Ok(state.put(&kept_under, &summary.write().ok_or_else(broken)?)?)
         })
     }
 
     /// Removes and returns the windows that ended by `msg.time`, oldest first. Each is a map with `key`, `time` (the
-    /// start of the window), `count`, `sum`, `average`, `min` and `max`. Returns up to 100 windows per call; the timer
-    /// fires again if there are more.
+    /// start of the window), `count`, `late`, `sum`, `average`, `min` and `max`. Each window is returned once. Returns up
+    /// to 100 windows per call; the timer fires again if there are more.
     #[rhai_fn(return_raw, pure)]
     pub fn closed(ctx: NativeCallContext, _state: &mut StateHandle) -> Outcome<Array> {
         with_call(&ctx, |call| {
-            let time_unix_ms = call.origin.time_unix_ms;
+            let time_unix_ms = event_time_unix_ms(call);
             let has_ended = |kept_under: &&str| split(kept_under).is_some_and(|(end, _)| end <= time_unix_ms);
             let all = call.state.beginning_with(PREFIX).map(|(kept_under, _)| kept_under);
             let ended: Vec<String> = all.take_while(has_ended).take(CLOSED_MAX).map(str::to_owned).collect();
@@ -107,7 +134,16 @@ mod tumbling_functions {
                 call.state.remove(kept_under);
                 Some(Dynamic::from_map(summary?.to_map(split(kept_under)?.1)))
             };
-            ended.iter().filter_map(take).collect()
+            let windows = ended.iter().filter_map(take).collect();
+            if let Some((end_unix_ms, _)) = ended.last().and_then(|last| split(last))
+                && let Ok(watermark) =
+                    minicbor::to_vec(end_unix_ms.max(watermark_unix_ms(&call.state, call.now_unix_ms)))
+            {
+                // The removed windows have freed more space than this needs, unless it belongs to another user's share.
+                // Failing the call would then keep the windows open forever.
+                let _ = call.state.put(WATERMARK, &watermark);
+            }
+            windows
         })
     }
 }

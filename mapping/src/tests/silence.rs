@@ -1,7 +1,10 @@
 //! Tests of silence rules. Time is an argument, so the tests do not wait.
 
 use super::{load, load_errors, message, text};
-use crate::{CallOptions, CallResult, FailureReason, Msg, Rule, RuleState, Verdict};
+use crate::{
+    CallOptions, CallResult, FailureReason, Msg, Rule, RuleState, Verdict,
+    silence::{Reachability, has_paused_topics, track_outages},
+};
 
 const MINUTE: u64 = 60_000;
 
@@ -105,6 +108,83 @@ fn a_restart_goes_on_where_the_rule_was() {
     assert_eq!(after.running_ms(), 106 * MINUTE);
     assert_eq!(told(rule, &mut after, 109), Vec::<String>::new());
     assert_eq!(told(rule, &mut after, 110), ["x t/a"]);
+}
+
+fn message_on(node: Option<u64>, minute: u64, topic: &str) -> Msg {
+    let mut message = message(topic, "");
+    let origin = std::sync::Arc::make_mut(&mut message.content_mut().origin);
+    (origin.node, origin.time_unix_ms) = (node, minute * MINUTE);
+    message
+}
+
+fn hear_on(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str, node: Option<u64>) {
+    assert_eq!(rule.call(&message_on(node, minute, topic), state, at(minute)).result, Ok(Verdict::Ok));
+}
+
+fn track(state: &mut RuleState, minute: u64, unreachable: &[u64], is_merging: bool) {
+    let nodes = Reachability { unreachable: unreachable.to_vec(), is_merging };
+    track_outages(state, &nodes, CallOptions { now_unix_ms: minute * MINUTE, ..at(minute) }).expect("enough space");
+}
+
+#[test]
+fn unplugged_node_reports_nothing() {
+    let rules = load(r#"silence("s", "t/+", "10m", |msg| { publish("x", msg.topic); ok });"#);
+    let (rule, state) = (&rules.rules()[0], &mut RuleState::new(100, 10_000));
+    hear_on(rule, state, 0, "t/a", Some(1));
+    track(state, 1, &[2], false);
+    assert_eq!(told(rule, state, 60), Vec::<String>::new());
+    assert!(has_paused_topics(state));
+}
+
+#[test]
+fn device_that_moved_during_partition_returns_after_merge() {
+    let rules = load(r#"silence("s", "t/+", "10m", #{ returns: true }, |msg| { publish("x", msg.silent); ok });"#);
+    let (rule, state) = (&rules.rules()[0], &mut RuleState::new(100, 10_000));
+    hear_on(rule, state, 0, "t/a", Some(1));
+    let other_side = &mut state.clone();
+    track(state, 1, &[2], false);
+    hear_on(rule, state, 2, "t/a", Some(1));
+    assert_eq!(told(rule, state, 12), ["x true"]);
+
+    hear_on(rule, other_side, 13, "t/a", Some(2));
+    assert!(other_side.entries().all(|(key, value)| state.restore(key, value)));
+    track(state, 14, &[], false);
+    assert_eq!(told(rule, state, 22), Vec::<String>::new());
+    let outputs =
+        [22, 23].map(|minute| rule.call(&message_on(Some(2), minute, "t/a"), state, at(minute)).outputs.len());
+    assert_eq!(outputs, [1, 0]);
+}
+
+#[test]
+fn merge_corrects_timers_from_side_with_lagging_running_time() {
+    let rules = load(r#"silence("s", "t/+", "10m", |msg| { publish("x", msg.topic); ok });"#);
+    let (rule, state) = (&rules.rules()[0], &mut RuleState::new(100, 10_000));
+    track(state, 5, &[2], false);
+    assert_eq!(rule.call(&message_on(Some(2), 6, "t/a"), state, at(1)).result, Ok(Verdict::Ok));
+    track(state, 7, &[], false);
+    assert_eq!(told(rule, state, 15), Vec::<String>::new());
+    assert_eq!(told(rule, state, 16), ["x t/a"]);
+}
+
+#[test]
+fn outage_pauses_timers_of_unreachable_node_only() {
+    let rules = load(r#"silence("s", "t/+", "10m", |msg| { publish("x", msg.topic); ok });"#);
+    let rule = &rules.rules()[0];
+    let mut state = RuleState::new(100, 10_000);
+    for (topic, node) in [("t/here", Some(1)), ("t/there", Some(2)), ("t/moved", Some(2)), ("t/unknown", None)] {
+        hear_on(rule, &mut state, 0, topic, node);
+    }
+    track(&mut state, 4, &[2], false);
+    hear_on(rule, &mut state, 5, "t/moved", Some(1));
+    hear_on(rule, &mut state, 6, "t/recent", None);
+    assert_eq!(told(rule, &mut state, 60), ["x t/here", "x t/moved", "x t/recent"]);
+
+    track(&mut state, 63, &[], true);
+    assert!(has_paused_topics(&state));
+    track(&mut state, 64, &[], false);
+    assert!(!has_paused_topics(&state));
+    assert_eq!(told(rule, &mut state, 69), Vec::<String>::new(), "four minutes had passed before the outage");
+    assert_eq!(told(rule, &mut state, 70), ["x t/there", "x t/unknown"]);
 }
 
 #[test]

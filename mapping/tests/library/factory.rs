@@ -23,7 +23,7 @@ fn sparkplug_becomes_averages_by_the_minute_without_a_next_message() {
     assert_eq!(player.tick(29_999), [""; 0]);
     let line = |name: &str, [average, max, min, sum]: [&str; 4]| {
         let key = format!("plant/gw/pump/{name}");
-        let rest = format!(r#""max":{max},"min":{min},"sum":{sum},"time":{BEGIN_MS}"#);
+        let rest = format!(r#""late":0,"max":{max},"min":{min},"sum":{sum},"time":{BEGIN_MS}"#);
         format!(r#"averages/{key} {{"average":{average},"count":2,"key":"{key}",{rest}}}"#)
     };
     let expected = [line("Pressure", ["4.15", "4.3", "4", "8.3"]), line("Temp/In_1", ["-6", "-5", "-7", "-12"])];

@@ -342,7 +342,7 @@ async fn list_problems_reports_rule_after_consecutive_failures() {
         }
         ask(&node, "listProblems", json!({})).await.unwrap()
     };
-    let healthy = json!({"suspended": [], "failing": [], "misspelled_fields": [], "delayed": []});
+    let healthy = json!({"suspended": [], "failing": [], "misspelled_fields": [], "delayed": [], "paused_silence": []});
     assert_eq!(problems_after(&["bad", "bad", "good", "bad", "bad"]).await, healthy);
 
     let failing = &problems_after(&["bad"]).await["failing"];

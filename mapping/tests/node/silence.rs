@@ -97,3 +97,28 @@ async fn a_rule_without_messages_is_called_once_at_the_end_of_each_period() {
     assert!(times.is_sorted_by(|a, b| a < b) && times.iter().all(|time| time % 100 == 0), "{times:?}");
     mapping.stop().await;
 }
+
+/// Regression: ticks did not wait for the records that were still in the log, and closed half-filled windows.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn tick_waits_for_backlog_in_log() {
+    const RECORDS: usize = 20_000;
+    let node = memory().await;
+    let log = node.create_log("history", primer::LogDefinition::default()).await.unwrap();
+    assert!(log.append_all(&vec![Message::new("1"); RECORDS]).await.iter().all(Result::is_ok));
+    tokio::time::sleep(Duration::from_secs(1)).await; // all windows have ended
+    let script = r#"rule("r", "log history", #{ every: "100ms" }, |msg| {
+        if !msg.tick { state.collect("all", 1, "1s"); }
+        for window in state.closed() { enqueue("windows", [window.count, window.late]); }
+        ok
+    });"#;
+    let mut windows = consumer(&node, "windows");
+    let mapping = with_script(&node, script).await;
+    let mut counted = 0;
+    while counted < RECORDS {
+        let (count, late): (usize, usize) = serde_json::from_str(&texts(&mut windows, 1).await[0]).unwrap();
+        assert_eq!(late, 0);
+        counted += count;
+    }
+    mapping.stop().await;
+}

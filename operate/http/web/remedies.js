@@ -115,7 +115,7 @@ function remedies({ name, bridge, client, log, node, queue }) {
   if (queue) return ofQueue(name, queue);
   if (client) return ofClient(name, client);
   if (name === 'log_disk_full' && log) return edit('logs', log, 'Edit limits');
-  return name === 'node' && node && lastResort(forget(node));
+  return (name === 'node' || name === 'stalled') && node && lastResort(forget(node));
 }
 
 /** @param {Alarm} alarm */

@@ -58,6 +58,13 @@ pub(crate) enum Reason {
     MayHaveClients,
     /// Other nodes need not list the node: they may not have met it yet, or were told to forget it.
     NoMember,
+    /// A rule may fail over, repeat a batch that it failed to commit, run on both sides of a partition, or have its
+    /// clock set back. Recorded for node 0, because it does not matter which node runs the rule.
+    RuleRunsTwice,
+    /// A node may have run a rule without the latest state from another node, and the later value of each key in its state has won.
+    RuleStateOverwritten,
+    /// A disk is lost, possibly with the only copy of some readings or of a rule's latest state.
+    RuleStateRestored,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,6 +82,7 @@ impl Exemptions {
         let mut all = Self::default();
         for spell in &schedule.spells {
             let node = spell.node;
+            all.add_for_rules(schedule, spell);
             match spell.fault {
                 Fault::NeverReturns | Fault::OldImage => all.add_loss(schedule, spell),
                 Fault::BootsWith(_) | Fault::JumpsTo(_) => {
@@ -128,6 +136,23 @@ impl Exemptions {
         all
     }
 
+    fn add_for_rules(&mut self, schedule: &Schedule, spell: &Spell) {
+        let steps = spell.steps.start..spell.steps.end + RECOVERY;
+        if !matches!(spell.fault, Fault::Stalls | Fault::Rotates | Fault::Forgotten | Fault::Readmitted) {
+            self.add(Reason::RuleRunsTwice, 0, steps.clone());
+        }
+        if spell.fault.loses_disk() {
+            self.add(Reason::RuleStateRestored, 0, steps.clone());
+        }
+        let is_link_fault = matches!(spell.fault, Fault::OneWayCut | Fault::LargePacketsLost | Fault::ThinLinks(_));
+        // After a second fault, a node may take over before it has caught up from the first.
+        let is_interrupted = schedule.spells.iter().any(|other| other != spell && steps.contains(&other.steps.start));
+        if schedule.nodes > 1 && (spell.fault.is_split() || is_link_fault || is_interrupted) || spell.fault.loses_disk()
+        {
+            self.add(Reason::RuleStateOverwritten, 0, steps);
+        }
+    }
+
     fn add_loss(&mut self, schedule: &Schedule, loss: &Spell) {
         let short = short_of_copies(schedule, loss);
         let kept_until = if loss.fault == Fault::OldImage { loss.steps.start } else { 0 };
@@ -168,6 +193,11 @@ impl Exemptions {
 
     pub(crate) fn add(&mut self, reason: Reason, node: usize, steps: Range<u64>) {
         self.0.push(Exemption { reason, node, steps });
+    }
+
+    /// Returns true if this reason applies at any time.
+    pub(crate) fn has(&self, reason: Reason) -> bool {
+        self.0.iter().any(|exemption| exemption.reason == reason)
     }
 
     /// Returns true if what the node did at this step is exempt for this reason.

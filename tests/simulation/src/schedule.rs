@@ -57,6 +57,10 @@ pub(crate) enum Workload {
     Stream,
     /// The setting `network = "wan"`.
     Wan,
+    /// A meter at each node, and rules with windows, a counter and `silence`.
+    StatefulRules,
+    /// Each node's wall clock is off by up to a second, in addition to any [`WrongTime`].
+    SkewedClocks,
 }
 
 pub(crate) type Workloads = BTreeSet<Workload>;
@@ -301,6 +305,13 @@ impl Schedule {
     /// Returns the schedule of a seed. Each schedule has only some workloads and a few faults: that finds more than
     /// runs with everything, in which one fault hides the other (Groce et al., "Swarm Testing", 2012).
     pub(crate) fn of(seed: u64) -> Self {
+        let mut schedule = Self::draw(seed);
+        schedule.workloads.insert(Workload::SkewedClocks);
+        schedule.workloads.extend(Dice::new(seed, "stateful rules").one_in(2).then_some(Workload::StatefulRules));
+        schedule
+    }
+
+    fn draw(seed: u64) -> Self {
         let mut dice = Dice::new(seed, "schedule");
         if seed >= EVERYDAY_FROM {
             return Self::everyday(seed, &mut dice);

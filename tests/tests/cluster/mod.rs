@@ -35,6 +35,8 @@ mod queues;
 mod retained;
 mod rules;
 mod secrets;
+mod site;
+mod site_rules;
 mod stalls;
 mod take_over;
 mod watching;

@@ -1,7 +1,9 @@
 //! Rules, which run at one node and go on at another.
 
+use std::time::Duration;
+
 use primer_harness::{
-    SILENCE,
+    Broker, Client, SILENCE,
     http::Http,
     ran::{self, against},
 };
@@ -63,6 +65,15 @@ fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
     http.expect("GET rules?node=node2", 503, &["is not responding"]);
 }
 
+/// Waits for a report while another fridge keeps publishing, which shows the node that it has not been unplugged.
+fn next_report(node: &Broker, reader: &mut Client) -> String {
+    let report = (0..50).find_map(|_| {
+        publish_numbers(node, "fridge/working", 0..1);
+        reader.recv_publish(Duration::from_millis(200))
+    });
+    report.expect("a report").text()
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_silence_is_told_once_also_by_the_next_node() {
@@ -71,10 +82,10 @@ fn a_silence_is_told_once_also_by_the_next_node() {
     let mut reader = worker(&cluster.nodes[1 - leader], "out");
     cluster.nodes.iter().for_each(|node| publish_numbers(node, "fridge/0", 0..1));
     expect_numbers(&mut reader, 0..1);
-    publish_numbers(&cluster.nodes[leader], "fridge/1", 0..1);
+    publish_numbers(&cluster.nodes[1 - leader], "fridge/1", 0..1);
     await_messages(&cluster.nodes[1 - leader], "rules/r", 0);
     cluster.nodes[leader].kill9();
-    expect_numbers(&mut reader, 1..2);
+    assert_eq!(next_report(&cluster.nodes[1 - leader], &mut reader), "1");
     reader.expect_no_publish(SILENCE);
 }
 
@@ -96,7 +107,7 @@ fn a_silence_is_told_in_time_by_a_node_that_has_run_the_rule_before() {
     publish_numbers(&cluster.nodes[first], "fridge/1", 0..1);
     await_messages(&cluster.nodes[first], "rules/r", 0);
     cluster.nodes[1 - first].kill9();
-    expect_numbers(&mut reader, 1..2);
+    assert_eq!(next_report(&cluster.nodes[first], &mut reader), "1");
 }
 
 #[test]

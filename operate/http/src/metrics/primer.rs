@@ -57,7 +57,7 @@ const RULES: [Column; 9] = [
 ];
 
 /// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
-const ALARMS: [&str; 31] = [
+const ALARMS: [&str; 32] = [
     "bridge_down",
     "bridge_full",
     "bridge_refused",
@@ -76,6 +76,7 @@ const ALARMS: [&str; 31] = [
     "node_draining",
     "node_link",
     "placement",
+    "stalled",
     "certificate",
     "rule_failing",
     "rule_suspended",

@@ -20,9 +20,9 @@ pub enum UnderReplicated {
 #[serde(rename_all = "snake_case")]
 pub enum CopySync {
     /// Once the copy is in that node's memory. It is written to disk with the node's next commit.
-    #[default]
     Memory,
     /// Once the copy is on that node's disk.
+    #[default]
     Batch,
 }
 
@@ -33,12 +33,12 @@ pub struct Redundancy {
     pub copies: usize,
     /// What to do when too few nodes are available.
     pub under_replicated: UnderReplicated,
-    /// Whether a copy must be on disk before it counts.
+    /// Whether a copy must be on disk before it counts. By default, it must.
     pub copy_sync: CopySync,
 }
 
 impl Default for Redundancy {
     fn default() -> Self {
-        Self { copies: 2, under_replicated: UnderReplicated::Accept, copy_sync: CopySync::Memory }
+        Self { copies: 2, under_replicated: UnderReplicated::Accept, copy_sync: CopySync::Batch }
     }
 }

@@ -73,7 +73,7 @@ pub use primer_mesh::{
     channel::Request,
     delivery,
     id::Stamp,
-    limits::{HEAL_TIMEOUT_MS, LOST_MS, MESH_TICK_MS, QUIET_MS, SILENT_MS},
+    limits::{CLOCKS_APART_MS, HEAL_TIMEOUT_MS, LOST_MS, MESH_TICK_MS, QUIET_MS, SILENT_MS},
     link::{
         endpoint::{
             Arrived, CopySync, Peer, Redundancy, ReplyTo, blocked_pairs,

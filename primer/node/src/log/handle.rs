@@ -336,6 +336,16 @@ impl Log {
         self.logs().catalog.borrow().named(&self.name).is_some_and(|log| log.state.lock().is_head)
     }
 
+    /// Returns `true` while the log is unavailable and [provisional](Self::provisional) readers on this node continue.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn serves_provisional_records(&self) -> bool {
+        let now_ms = self.logs().clock.now_ms();
+        self.logs().catalog.borrow().named(&self.name).is_some_and(|log| log.state.lock().is_provisional(now_ms))
+    }
+
     pub(super) fn logs(&self) -> &Arc<Logs> {
         self.host.logs()
     }

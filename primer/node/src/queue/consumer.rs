@@ -10,6 +10,7 @@ use std::{
 
 use futures_core::Stream;
 use primer_core::queue::{Attempts, ConsumerId, GroupId, LeaseId, Position, Receipt, Stale, Verdict, name::OF_RULES};
+use primer_mesh::{id::NodeId, session::MessageId};
 
 use super::{
     DeadLetter,
@@ -199,7 +200,7 @@ impl Consumer {
     }
 
     /// Returns `false` while this consumer is on standby for an [exclusive](ConsumeOptions::is_exclusive) consumer on
-    /// another node, or while the queue has no leader.
+    /// another node, while the queue has no leader, or while its at-most-once group waits for an unreachable node.
     #[must_use]
     pub fn is_active(&self) -> bool {
         let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
@@ -471,15 +472,29 @@ impl Delivery {
     /// standalone node becomes part of a cluster.
     #[must_use]
     pub fn serial(&self) -> [u8; 16] {
-        let position = self.lease.position.0;
-        let message_id = match &self.lease.dispatcher {
-            Some(dispatcher) => dispatcher.message_id,
-            None => {
-                let state = self.lease.place.shared_queue.state.lock();
-                state.replicated.as_ref().and_then(|replicated| replicated.replica.message_id_at(position))
-            }
-        };
-        message_id.map_or(u128::from(position).to_le_bytes(), |message_id| message_id.to_bytes())
+        self.message_id().map_or(u128::from(self.lease.position.0).to_le_bytes(), MessageId::to_bytes)
+    }
+
+    /// Returns the cluster member on which the message entered the queue, if it can be determined.
+    ///
+    /// Not public API: see [`internal`](crate::internal).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn origin_node(&self) -> Option<NodeId> {
+        let message_id = self.message_id()?;
+        let membership = self.lease.place.queues.services.cluster()?.membership();
+        // A message ID contains only a few bits of its node's ID, so it can match two members.
+        let nodes = membership.members().iter().map(|member| member.candidate.node);
+        let mut matching = nodes.filter(|node| message_id.is_of(*node));
+        matching.next().filter(|_| matching.next().is_none())
+    }
+
+    fn message_id(&self) -> Option<MessageId> {
+        if let Some(dispatcher) = &self.lease.dispatcher {
+            return dispatcher.message_id;
+        }
+        let state = self.lease.place.shared_queue.state.lock();
+        state.replicated.as_ref()?.replica.message_id_at(self.lease.position.0)
     }
 
     /// Returns the underlying message, which can be cloned and kept after the delivery is settled.

@@ -588,7 +588,13 @@ impl QueueState {
         let Some(replicated) = &mut self.replicated else { return true };
         let now_ms = queues.services.clock.now_ms();
         let Some(cluster) = queues.services.cluster().filter(|cluster| cluster.is_awake(now_ms)) else { return false };
+        let is_stalled = replicated.stalled_by(&self.machine).is_some()
+            && self
+                .machine
+                .groups()
+                .any(|(id, _, options)| id == group && options.mode == primer_core::queue::Mode::AtMostOnce);
         replicated.knows_consumers(now_ms, cluster.membership().queues())
+            && !is_stalled
             && self.machine.credit(group, consumer).is_some_and(|(_, is_standby)| !is_standby)
     }
 

@@ -40,7 +40,6 @@ pub(super) fn owed<'r>(evidence: &Evidence<'r>) -> impl Iterator<Item = &'r Sent
     evidence.load.numbers.all().iter().filter(move |sent| {
         sent.acknowledged_at.is_some_and(|step| !exemptions.covers(Reason::OnlyCopy, sent.node, step))
             && !exemptions.covers(Reason::OnlyCopyDuringHang, sent.node, sent.sent_at)
-            && !exemptions.covers(Reason::Unwritten, sent.node, sent.sent_at)
     })
 }
 

@@ -12,9 +12,11 @@ mod log_replicas;
 mod order;
 mod placement;
 mod presence;
+mod silence;
 mod status;
 mod stream;
 mod wills;
+mod windows;
 
 use crate::{exemptions::Exemptions, load::Load, run::Violations, schedule::Workloads, survey::Survey};
 
@@ -32,7 +34,7 @@ type Verdict = Result<(), String>;
 type Checker = fn(&Evidence<'_>) -> Verdict;
 
 /// Invariants that have to hold in the end. A cluster that is still merging may violate them.
-const EVENTUAL: [(&str, Checker); 12] = [
+const EVENTUAL: [(&str, Checker); 14] = [
     ("acknowledged", acknowledged::check),
     ("wills", wills::check),
     ("drained", drained::check),
@@ -45,11 +47,18 @@ const EVENTUAL: [(&str, Checker); 12] = [
     ("status", status::check),
     ("placement", placement::check),
     ("stream", stream::check),
+    ("rule_counts", windows::check_counts),
+    ("silence_reported", silence::check_reported),
 ];
 
 /// Invariants whose violation no later event can undo.
-const PERMANENT: [(&str, Checker); 3] =
-    [("order", order::check), ("log_once", log_once::check), ("ghosts", ghosts::check)];
+const PERMANENT: [(&str, Checker); 5] = [
+    ("order", order::check),
+    ("log_once", log_once::check),
+    ("ghosts", ghosts::check),
+    ("window_once", windows::check_once),
+    ("false_silence", silence::check_no_false_report),
+];
 
 /// Returns the violations that more time could end.
 pub(crate) fn eventual(evidence: &Evidence<'_>) -> Violations {

@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod devices;
 pub(crate) mod expiry;
+pub(crate) mod meters;
 pub(crate) mod numbers;
 pub(crate) mod registers;
 pub(crate) mod subscribers;
@@ -17,6 +18,7 @@ use self::{
     client::Client,
     devices::Devices,
     expiry::Visitors,
+    meters::Meters,
     numbers::{Numbers, Publishers},
     registers::Registers,
     subscribers::Subscribers,
@@ -46,6 +48,7 @@ pub(crate) struct Load {
     pub(crate) registers: Registers,
     pub(crate) devices: Option<Devices>,
     pub(crate) visitors: Option<Visitors>,
+    pub(crate) meters: Option<Meters>,
     /// Payloads that all surveys have got for the session whose messages expire.
     pub(crate) late_messages: Vec<String>,
     /// One watcher for each node.
@@ -74,6 +77,7 @@ impl Load {
             registers: Registers::new(world),
             devices: world.has(Workload::Devices).then(|| Devices::new(world.seed)),
             visitors: world.has(Workload::Expiry).then(|| Visitors::begin(world)),
+            meters: world.has(Workload::StatefulRules).then(|| Meters::begin(world)),
             late_messages: Vec::new(),
             watchers: Vec::new(),
             bulk: Client::default(),
@@ -96,6 +100,9 @@ impl Load {
         }
         if let Some(visitors) = &mut self.visitors {
             visitors.act(world);
+        }
+        if let Some(meters) = &mut self.meters {
+            meters.act(world);
         }
         self.listen(world);
     }
@@ -146,6 +153,9 @@ impl Load {
         self.registers.receive(now);
         if let Some(devices) = &mut self.devices {
             devices.receive(world);
+        }
+        if let Some(meters) = &mut self.meters {
+            meters.receive(world);
         }
         self.watchers.resize_with(world.machines.len(), Watcher::default);
         for (at, watcher) in self.watchers.iter_mut().enumerate() {

@@ -24,6 +24,15 @@ fn replay_seed(seed: u64) {
     assert!(violations.is_empty(), "{violations:?}");
 }
 
+/// Windows closed repeatedly when clocks differed, and each side of a partition reported the other side's meters.
+#[test]
+#[ignore = "slow"]
+fn stateful_rules_tolerate_clock_skew_and_partition() {
+    let workloads = [Workload::StatefulRules, Workload::SkewedClocks];
+    replay(5000, 2, &workloads, &[]);
+    replay(5000, 2, &workloads, &[(Fault::Split, 0, 900..2900)]);
+}
+
 /// The only node with some records gave no answer while it was reconciling, and the group gave the records up.
 #[test]
 #[ignore = "slow"]

@@ -194,7 +194,11 @@ impl World {
         self.note(format!("node{at} starts"));
         let others = self.all().filter(|other| *other != at);
         let log_copies = if self.seed.is_multiple_of(2) { 2 } else { 3 };
+        let is_skewed = self.has(Workload::SkewedClocks);
         let machine = &mut self.machines[at];
+        if is_skewed {
+            machine.clock.skew_ms = Dice::new(self.seed, &format!("skew{at}")).below(2001).cast_signed() - 1000;
+        }
         let configuration = Configuration {
             node: cluster::ClusterOptions {
                 name: format!("node{at}"),

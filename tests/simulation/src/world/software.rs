@@ -165,7 +165,7 @@ impl Parts {
         if workloads.contains(&Workload::Devices) {
             parts.registry = Some(DeviceRegistry::start(bridging, &RegistryOptions::default(), None));
         }
-        if workloads.contains(&Workload::Rule) {
+        if workloads.contains(&Workload::Rule) || workloads.contains(&Workload::StatefulRules) {
             parts.mapping = Some(Mapping::start(bridging.node(), Host::new(), None));
         }
         parts

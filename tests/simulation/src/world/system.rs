@@ -33,11 +33,13 @@ const LATENCY_MS_MAX: u64 = 15;
 pub(crate) struct WallClock {
     time: Time,
     ahead_ms: Rc<Cell<i64>>,
+    /// Small, permanent error of the clock, which adds to `ahead_ms`.
+    pub(crate) skew_ms: i64,
 }
 
 impl WallClock {
     pub(crate) fn new(time: Time) -> Self {
-        Self { time, ahead_ms: Rc::default() }
+        Self { time, ahead_ms: Rc::default(), skew_ms: 0 }
     }
 
     /// Sets the clock so far ahead of the true time. A negative value makes it late.
@@ -84,7 +86,7 @@ impl SimulatedSystem {
 
 impl System for SimulatedSystem {
     fn wall_time(&self) -> SystemTime {
-        let unix_ms = self.clock.true_unix_ms() + self.clock.ahead_ms.get();
+        let unix_ms = self.clock.true_unix_ms() + self.clock.ahead_ms.get() + self.clock.skew_ms;
         UNIX_EPOCH + Duration::from_millis(unix_ms.cast_unsigned())
     }
 

@@ -21,7 +21,7 @@ use primer_core::{
 };
 use serde_json::{Map, Value};
 
-use super::overview::queue_row;
+use super::{overview::queue_row, stalled};
 use crate::{
     accounts,
     diagnostics::{
@@ -94,12 +94,15 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
         ));
     }
     all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(hub, &peer)));
+    let rule_problems = ask(&hub.plane, "rules", "listProblems").await.unwrap_or_default();
+    let pinned_bridges = ask(&hub.plane, "bridge", "listPinned").await.unwrap_or_default();
+    all.extend(stalled::alarm(&hub.plane.node, &rule_problems["paused_silence"], &pinned_bridges));
     all.extend(
         of_eviction(&hub.plane)
             .or_else(|| of_disk(&hub.plane))
             .into_iter()
             .chain(of_certificates(&hub.plane, &hub.diagnostics))
-            .chain(of_rules(&hub.plane).await.unwrap_or_default()),
+            .chain(of_rules(&rule_problems).unwrap_or_default()),
     );
     all.extend(hub.plane.node.cluster().and_then(of_placement));
     all.extend(accounts::files::alarms(&hub.plane, &hub.access));
@@ -245,14 +248,7 @@ fn of_certificates(plane: &Plane, diagnostics: &Diagnostics) -> Vec<Finding> {
     alarms
 }
 
-async fn of_rules(plane: &Plane) -> Option<Vec<Finding>> {
-    let problems = plane
-        .node
-        .backend()
-        .commands("rules")?
-        .carry_out("listProblems", Map::new(), CommandContext { caller: None, room: 0 })
-        .await
-        .ok()?;
+fn of_rules(problems: &Value) -> Option<Vec<Finding>> {
     let alarm = |name: &str, id: &Value, state: &str| {
         let id = id.as_str()?;
         let hint = format!("run `primer rule stats {id}` to see the errors");
@@ -287,14 +283,13 @@ fn of_delayed_rule(delayed: &Value) -> Option<Finding> {
 }
 
 async fn of_component(plane: &Plane, name: &str) -> Option<Vec<Finding>> {
-    let alarms = plane
-        .node
-        .backend()
-        .commands(name)?
-        .carry_out("listAlarms", Map::new(), CommandContext { caller: None, room: 0 })
-        .await
-        .ok()?;
-    serde_json::from_value(alarms).ok()
+    serde_json::from_value(ask(plane, name, "listAlarms").await?).ok()
+}
+
+/// Runs a command of a component on this node. Returns `None` if the component is not running.
+async fn ask(plane: &Plane, component: &str, command: &str) -> Option<Value> {
+    let commands = plane.node.backend().commands(component)?;
+    commands.carry_out(command, Map::new(), CommandContext { caller: None, room: 0 }).await.ok()
 }
 
 fn of_rings(hub: &Hub) -> Option<Finding> {

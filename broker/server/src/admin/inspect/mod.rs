@@ -11,4 +11,5 @@ pub(crate) mod inspector;
 mod merge;
 pub(crate) mod overview;
 mod queries;
+mod stalled;
 pub(crate) mod why;

@@ -92,8 +92,7 @@ fn in_queue(message: &ScannedMessage<'_>, place: &ScannedPlace) -> anyhow::Resul
         attempt: 1,
         hops: place.hops,
         dead,
-        is_silent: false,
-        is_tick: false,
+        ..Origin::default()
     };
     let expires = message.expires_unix_ms.into_iter().chain(place.expires_unix_ms).min();
     Ok(Msg::new(Content {

@@ -349,13 +349,18 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let is_adopted = self.is_leader() && last_leader.is_some_and(|last| last != self.view.own);
         let has_token_moved = self.replica.pass_token(now_ms, &self.view, is_removed);
         let awaits_token = self.role(now_ms) == Role::Successor && has_at_most_once_group(queue);
-        let token_holder =
-            self.replica.summary().token_holder.holder().filter(|_| awaits_token && now_ms >= self.warn_at_ms);
-        let silent_token_holder = token_holder.filter(|node| self.view.get(*node).is_none());
+        let silent_token_holder = self.stalled_by(queue).filter(|_| awaits_token && now_ms >= self.warn_at_ms);
         if silent_token_holder.is_some() {
             self.warn_at_ms = now_ms + TOKEN_HOLDER_WARNING_MS;
         }
         Election { is_adopted, has_token_moved, awaits_token, silent_token_holder }
+    }
+
+    /// Returns the unreachable node that has the token, if the queue has at-most-once groups.
+    #[must_use]
+    pub fn stalled_by(&self, queue: &Queue<C>) -> Option<NodeId> {
+        let token_holder = self.replica.summary().token_holder.holder()?;
+        (self.view.get(token_holder).is_none() && has_at_most_once_group(queue)).then_some(token_holder)
     }
 
     /// Returns true if a node that stays has the messages up to a position.

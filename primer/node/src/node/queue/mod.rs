@@ -135,6 +135,9 @@ pub struct QueueInfo {
     pub is_holder: bool,
     /// The other holders that are up to date with this node's messages.
     pub followers: Vec<NodeId>,
+    /// The unreachable node that the queue's at-most-once groups are waiting for. They resume when that node reconnects
+    /// or is [forgotten](crate::ClusterMembers::forget).
+    pub stalled_by: Option<NodeId>,
 }
 
 impl Queue {
@@ -194,6 +197,7 @@ impl Queue {
             leader: state.replicated.as_ref().and_then(|one| one.replica.summary().leader.holder()),
             is_holder: state.replicated.as_ref().is_none_or(|one| one.is_holder()),
             followers: state.replicated.iter().flat_map(|one| one.replica.in_step()).collect(),
+            stalled_by: state.replicated.as_ref().and_then(|replicated| replicated.stalled_by(&state.machine)),
         }
     }
 

@@ -1,0 +1,168 @@
+//! Rules on a pair give the same results as on one node, and an alarm lists what a pair cannot continue.
+
+use std::{
+    collections::BTreeSet,
+    thread,
+    time::{Duration, Instant},
+};
+
+use primer_harness::{Client, SILENCE, ran::against};
+use serde_json::Value;
+
+use super::{
+    fixture::{apply, await_messages, await_ready, eventually, expect_numbers, leader_of},
+    site::Site,
+};
+
+/// Publishes a reading from each sensor about 20 times per second. Returns the number of readings.
+fn publish_for(duration: Duration, sensors: &mut [(Client, &str)]) -> u64 {
+    let end = Instant::now() + duration;
+    let mut readings = 0;
+    while Instant::now() < end {
+        for (client, topic) in &mut *sensors {
+            assert_eq!(client.publish(topic, "1", 1), 0);
+            readings += 1;
+        }
+        thread::sleep(Duration::from_millis(50));
+    }
+    readings
+}
+
+/// Regression: readings from the node with the slower clock reopened windows that had already closed.
+#[test]
+#[ignore = "needs faketime"]
+fn windows_close_once_when_clocks_differ() {
+    let site = Site::with_clocks(["+0", "-1"]);
+    let script = r#"rule("r", "meters/+", #{ every: "2s" }, |msg| {
+        if !msg.tick { state.collect("all", 1, "2s"); }
+        for window in state.closed() { publish("windows", window); }
+        ok
+    });"#;
+    apply(&site.nodes, script);
+    let mut subscriber = site.subscriber(0, "windows");
+    let mut meters = [(site.client(0), "meters/0"), (site.client(1), "meters/1")];
+    let readings = publish_for(Duration::from_secs(7), &mut meters);
+
+    let (mut starts, mut counted) = (BTreeSet::new(), 0);
+    while counted < readings {
+        let window: Value = serde_json::from_str(&subscriber.recv().text()).expect("JSON");
+        assert!(starts.insert(window["time"].as_u64()), "closed twice: {window}");
+        counted += window["count"].as_u64().expect("a count");
+    }
+    assert_eq!(counted, readings);
+}
+
+/// Regression: each side of a partition reported the other side's working sensors.
+#[test]
+#[ignore = "slow"]
+fn silence_reports_only_stopped_sensors_across_partition() {
+    let site = Site::start();
+    // The second rule sees the readings through another rule, which hides the node that they were published on.
+    let script = r#"silence("r", "sensors/+", "4s", |msg| { publish("silent", msg.topic); ok });
+        rule("copy", "sensors/+", |msg| { publish("copies/" + msg.level(1), msg.payload); ok });
+        silence("chained", "copies/+", "4s", |msg| { publish("silent", msg.topic); ok });"#;
+    apply(&site.nodes, script);
+    let mut subscribers = [0, 1].map(|at| site.subscriber(at, "silent"));
+    let mut sensors =
+        [(0, "sensors/a"), (1, "sensors/b"), (1, "sensors/c")].map(|(at, topic)| (site.client(at), topic));
+    publish_for(Duration::from_secs(1), &mut sensors);
+
+    site.split();
+    publish_for(Duration::from_secs(10), &mut sensors);
+    for (at, subscriber) in subscribers.iter_mut().enumerate() {
+        subscriber.expect_no_publish_before_ping();
+        let alarm = site.alarm(at, "stalled").expect("an alarm");
+        assert!(alarm["text"].as_str().expect("a string").contains(r#"silence rule "r""#), "{alarm}");
+    }
+
+    publish_for(Duration::from_secs(5), &mut sensors[..2]);
+    thread::scope(|scope| {
+        let healing = scope.spawn(|| site.heal());
+        while !healing.is_finished() {
+            publish_for(Duration::from_millis(100), &mut sensors[..2]);
+        }
+    });
+    publish_for(Duration::from_secs(6), &mut sensors[..2]);
+    for subscriber in &mut subscribers {
+        let reports =
+            std::iter::from_fn(|| subscriber.recv_publish(Duration::from_millis(50))).map(|report| report.text());
+        let mut reports: Vec<String> = reports.collect();
+        reports.sort();
+        assert_eq!(reports, ["copies/c", "sensors/c"]);
+    }
+}
+
+/// Regression: the rule processed nothing while the log's only voter was down, although other readers continued.
+#[test]
+#[ignore = "slow"]
+fn rule_on_log_continues_after_first_node_dies() {
+    let mut site = Site::start();
+    against(&site.nodes[0], "log create history --bind in").text();
+    apply(&site.nodes, r#"rule("r", "log history", |msg| { publish("out", msg.payload); ok });"#);
+    let mut subscriber = site.subscriber(1, "out");
+    let mut publisher = site.client(1);
+    let mut publish = |numbers: std::ops::Range<u32>| {
+        for number in numbers {
+            assert_eq!(publisher.publish("in", number.to_string(), 1), 0);
+        }
+    };
+    publish(0..10);
+    expect_numbers(&mut subscriber, 0..10);
+    await_messages(&site.nodes[1], "rules/r", 0);
+    eventually("the rule's position is replicated", || {
+        against(&site.nodes[1], "log show history --json").json()["groups"][0]["lag"] == 0
+    });
+    site.nodes.iter().for_each(await_ready);
+
+    site.nodes[0].kill9();
+    publish(10..210);
+    expect_numbers(&mut subscriber, 10..210);
+
+    site.nodes[0].start_again();
+    site.heal();
+    publish(210..220);
+    expect_numbers(&mut subscriber, 210..220);
+    subscriber.expect_no_publish(SILENCE);
+}
+
+/// Regression: at-most-once queues stopped with their leader, and no alarm named them.
+#[test]
+#[ignore = "slow"]
+fn stalled_alarm_lists_everything_and_its_command_resumes_it() {
+    let mut site = Site::start();
+    against(&site.nodes[0], "log create history --bind in").text();
+    against(&site.nodes[0], "bridge create uplink mqtt://127.0.0.1:1 --out up --node node0").text();
+    // Queue names determine the leaders, so try names until each node leads a queue.
+    let mut queues = [None, None];
+    for name in (0..32).map(|number| format!("once{number}")) {
+        against(&site.nodes[0], &format!("queue create {name} --at-most-once")).text();
+        drop(site.subscriber(1, &format!("$queue/{name}")));
+        queues[leader_of(&site.nodes[1], &name)].get_or_insert(name);
+        if queues.iter().all(Option::is_some) {
+            break;
+        }
+    }
+    let [stalled, running] = queues.map(|queue| queue.expect("each node leads a queue"));
+    site.nodes.iter().for_each(await_ready);
+    assert_eq!(site.alarm(1, "stalled"), None);
+
+    site.nodes[0].kill9();
+    let mut worker = site.subscriber(1, &format!("$queue/{stalled}"));
+    assert_eq!(site.client(1).publish(&format!("$queue/{stalled}"), "job", 1), 0);
+    let field = |name: &str| Some(site.alarm(1, "stalled")?[name].as_str()?.to_owned());
+    let items = [&format!("at-most-once queue {stalled:?}"), r#"log "history""#, r#"pinned bridge "uplink""#];
+    eventually("the alarm is complete", || {
+        field("text").is_some_and(|text| items.iter().all(|item| text.contains(item)))
+    });
+    assert!(!field("text").expect("an alarm").contains(&format!("{running:?}")));
+    worker.expect_no_publish_before_ping();
+
+    let hint = field("hint").expect("an alarm");
+    let commands: Vec<&str> = hint.split('`').filter_map(|part| part.strip_prefix("primer ")).collect();
+    assert_eq!(commands.len(), 2, "{hint}");
+    for command in commands {
+        against(&site.nodes[1], command).text();
+    }
+    assert_eq!(worker.recv().text(), "job");
+    eventually("the alarms clear", || site.alarm(1, "stalled").is_none() && site.alarm(1, "log_blocked").is_none());
+}
