@@ -198,6 +198,7 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
                 let is_expired = session.lock().is_expired(batch.now_ms);
                 if is_expired && replicas::outlives_expiry(&hub.plane, &hub.replication, &session.lock(), batch.now_ms)
                 {
+                    Rows::lock(hub).iter().for_each(|rows| rows.report_expiry(&session));
                     hub.timers.arm(batch.now_ms + RETRY_MS, Timer::SessionEnd(client_id));
                 } else if is_expired {
                     // No acknowledgement depends on the confirmation.

@@ -336,6 +336,9 @@ pub(crate) const HEALS_KEPT_MAX: usize = 32;
 /// Maximum wait of a CONNECT for each step of a move. Only a node that is slow and not silent takes so long.
 pub(crate) const MOVE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Time that a CONNECT gets to open a session whose expiry interval ran out during its move, in milliseconds.
+pub(crate) const OPEN_AFTER_MOVE_MS: u64 = 1_000;
+
 /// Maximum wait of the commands `drain` and `leave`.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 

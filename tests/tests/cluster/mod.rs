@@ -35,6 +35,7 @@ mod queues;
 mod retained;
 mod rules;
 mod secrets;
+mod session_ends;
 mod site;
 mod site_rules;
 mod stalls;

@@ -24,7 +24,7 @@ use tokio::{
 use super::{client_ids, reconcile, reports};
 use crate::{
     access::Identity,
-    limits::{CONNECTION_ROW_BYTES, MODEST_BYTES_MAX, MOVE_TIMEOUT, REPLICA_TICK},
+    limits::{CONNECTION_ROW_BYTES, MODEST_BYTES_MAX, MOVE_TIMEOUT, OPEN_AFTER_MOVE_MS, REPLICA_TICK},
     replication::{exchanges, replicas, rows::Rows},
     session::{
         SessionState, SharedSession,
@@ -33,6 +33,7 @@ use crate::{
         user_budget::Tenants,
         will::Will,
     },
+    timers::Timer,
 };
 
 /// Waits until a node that starts or wakes up knows the others, whose subscribers the client's publishes have to reach.
@@ -103,18 +104,19 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
         let now_ms = hub.plane.clock.now_ms();
         let is_pending = |will: &Will| wills::moves_along(now_ms, &row, will.delay_s, &replica.ownership, &view);
         let will = row.will.clone().filter(|stored| Will::from_stored(stored).is_some_and(|will| is_pending(&will)));
+        let absent_ms = replica.ownership.absent_ms(now_ms).unwrap_or(0);
+        let is_in_time = absent_ms < u64::from(row.expiry_s) * 1000;
         let claim = rows.cluster.next_claim(client_id);
         client_ids::tell(rows.cluster, claim, identity);
-        rows.write(
-            client_id,
-            Some(&SessionRow { leader: rows.own.0, is_connected: false, will, ..row }.encode_to_vec()),
-            claim,
-        );
+        let claimed =
+            SessionRow { leader: rows.own.0, is_connected: false, will, absent_ms, is_presumed: false, ..row };
+        rows.write(client_id, Some(&claimed.encode_to_vec()), claim);
         // A task of its own, because the client may give up.
         primer::internal::system::spawn(finish_move(
             Arc::clone(hub),
             Arc::clone(&session),
             rows.barrier([client_id.to_owned()]),
+            is_in_time,
         ));
     }
     drop(state);
@@ -122,7 +124,8 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
     Some(session)
 }
 
-async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option<Arc<Confirmation>>) {
+/// `is_in_time` is true if the session had not expired when the CONNECT arrived.
+async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option<Arc<Confirmation>>, is_in_time: bool) {
     if let Some(claimed) = claimed {
         // A node that does not answer in time merges its state later.
         let _ = timeout(MOVE_TIMEOUT, claimed.wait()).await;
@@ -145,6 +148,12 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
             exchanges::adopt(&hub.plane, &hub.replication, &mut state);
             replicas::store_note(&mut state);
             hub.stats.counters.sessions_moved.add(1);
+            // The wait for other nodes must not cost the client its session.
+            let earliest_end_ms = hub.plane.clock.now_ms() + OPEN_AFTER_MOVE_MS;
+            if is_in_time && state.lifetime.expiry_s() > 0 && state.lifetime.ends_at_ms() < earliest_end_ms {
+                state.lifetime.set_ends_at_ms(earliest_end_ms);
+                hub.timers.arm(earliest_end_ms, Timer::SessionEnd(Arc::clone(&session.client_id)));
+            }
         }
     }
     drop(state);

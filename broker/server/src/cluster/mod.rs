@@ -13,6 +13,7 @@ pub(crate) mod client_ids;
 pub(crate) mod connecting;
 pub(crate) mod heal_reports;
 pub(crate) mod leaving;
+mod lost_contacts;
 pub(crate) mod partition_heal;
 pub(crate) mod reconcile;
 pub(crate) mod reports;

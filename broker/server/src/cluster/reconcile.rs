@@ -8,7 +8,7 @@ use primer::internal::cluster::{
     session::{
         MessageIdSet, claim,
         ownership::{self, Followed, LocalConnection, SubscriptionStep, Verdict, subscription_row},
-        wire::SessionRow,
+        wire::{Message as _, SessionRow},
     },
 };
 use primer_mqtt::session::SESSION_NEVER_EXPIRES;
@@ -173,7 +173,16 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
     }
     let Some(replica) = &mut state.replica else { return };
     let known_claim = state.claim.as_deref().copied().filter(|_| !is_new);
-    let followed = replica.ownership.handle_row(hub.plane.clock.now_ms(), row, stamp, known_claim);
+    let now_ms = hub.plane.clock.now_ms();
+    let was_cut_off = hub.replication.lost_before_start().contains(&NodeId(row.leader));
+    if known_claim == Some(claim::of(stamp))
+        && let Some(corrected) = replica.ownership.correct(now_ms, row, stamp, was_cut_off)
+    {
+        rows.revise(&session.client_id, Some(&corrected.encode_to_vec()), stamp);
+        drop(guard);
+        return self::session(rows, &session.client_id);
+    }
+    let followed = replica.ownership.handle_row(now_ms, row, stamp, known_claim);
     if followed == Followed::Known {
         return;
     }

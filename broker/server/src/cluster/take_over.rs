@@ -42,7 +42,8 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
             hub.stats.counters.wills_adopted.add(u64::from(row.will.is_some()));
             hub.stats.counters.sessions_adopted.add(1);
             let absent_ms = local.and_then(|local| local.absent_ms).unwrap_or(0);
-            let adopted = SessionRow { leader: rows.own.0, is_connected: false, absent_ms, ..row };
+            let is_presumed = row.is_presumed || row.is_connected;
+            let adopted = SessionRow { leader: rows.own.0, is_connected: false, absent_ms, is_presumed, ..row };
             rows.revise(client_id, Some(&adopted.encode_to_vec()), stamp);
             reconcile::session(rows, client_id);
         }

@@ -9,7 +9,10 @@ use primer::internal::cluster::{
 use primer_core::commit::Refused;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{partition_heal, reconcile, reports, retained_corrections, take_over};
+use super::{
+    lost_contacts::{self, LostContacts},
+    partition_heal, reconcile, reports, retained_corrections, take_over,
+};
 use crate::{
     limits::{IDLE_TICK, REPLICA_TICK, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
     replication::rows::Rows,
@@ -20,6 +23,7 @@ use crate::{
 /// Makes the node's sessions known to its cluster, if there is one, and starts the task.
 pub(crate) fn start(hub: &Arc<Hub>) {
     let Some(rows) = Rows::lock(hub) else { return };
+    hub.replication.set_lost_before_start(lost_contacts::load(&hub.plane));
     reconcile::begin(&rows);
     update_packet_ids(&hub.replication, rows.cluster); // before the first client
     let hub = Arc::clone(hub);
@@ -40,6 +44,7 @@ pub(crate) fn start(hub: &Arc<Hub>) {
 async fn run(hub: Arc<Hub>, cluster: Cluster) {
     let replication = &hub.replication;
     let mut absences = Absences::default();
+    let mut lost_contacts = LostContacts::new(&hub.plane);
     let mut last_failed = None;
     let mut alarm = UnderReplicationAlarm::default();
     while !cluster.has_ended() {
@@ -68,6 +73,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         }
         check_copies(&hub, &mut alarm, now_ms);
         partition_heal::tick(&hub, &mut absences, &cluster, now_ms);
+        lost_contacts.update(&hub, now_ms, absences.nodes());
         retained_corrections::send_due(&hub, &cluster, now_ms);
         sleep(begun.elapsed().clamp(REPLICA_TICK, IDLE_TICK)).await; // many busy replicas leave time for clients
         let has_busy_replicas = replication.agenda.lock().is_busy();

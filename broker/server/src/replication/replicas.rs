@@ -261,9 +261,13 @@ pub(crate) fn yield_to_later(hub: &Hub, state: &mut SessionState) {
 }
 
 /// Returns true if an expired session has to stay, because its client may be connected on the other side of a cut.
-/// That client would miss the messages that this side has acknowledged.
+/// That client would miss the messages that this side has acknowledged. A session also stays while a
+/// CONNECT waits for its move.
 pub(crate) fn outlives_expiry(plane: &Plane, replication: &Replication, state: &SessionState, now_ms: u64) -> bool {
     let Some(replica) = &state.replica else { return false };
+    if replica.ownership.moving().is_some() {
+        return true;
+    }
     let membership = replication.membership();
     let is_adopted = state.claim.as_deref().is_some_and(|last| !claim::is_by(*last, replica.ownership.own()));
     let is_in_doubt = membership.may_miss_clients(now_ms) || is_adopted && membership.awaits_waking_nodes(now_ms);

@@ -76,6 +76,7 @@ impl<'h> Rows<'h> {
             is_persistent: state.replica.is_some(),
             is_connected: state.is_connected(),
             absent_ms: state.replica.as_ref().and_then(|replica| replica.ownership.absent_ms(now_ms)).unwrap_or(0),
+            is_presumed: is_presumed(state),
             expiry_s: state.lifetime.expiry_s(),
             identity: state.rights.reader().map(|identity| schema::identity(identity)).unwrap_or_default(),
             will: state.will.get().map(|will| will.to_stored().into()),
@@ -102,9 +103,24 @@ impl<'h> Rows<'h> {
         self.share_positions(session);
         if let Some(stamp) = self.own_stamp(session).filter(|stamp| !self.keeps_will(&session.client_id, *stamp)) {
             let state = session.lock();
+            // After a power failure, this node knows no more about the client than a successor does. It must not
+            // override an expiry or a deletion that it has not heard of yet.
+            let is_guess = is_presumed(&state) && self.hub.replication.lost_before_start().is_empty();
+            let revision = if is_guess { claim::presume(stamp) } else { claim::revise(stamp, self.own) };
             if !state.has_ended() {
-                self.revise(&session.client_id, self.row_of(&state).as_deref(), stamp);
+                self.write(&session.client_id, self.row_of(&state).as_deref(), revision);
             }
+        }
+    }
+
+    /// Tells all nodes that a session has expired although it is still kept, unless its row already says so.
+    ///
+    /// A row has no age, so a node that receives it late would otherwise start the expiry interval again.
+    pub(crate) fn report_expiry(&self, session: &SharedSession) {
+        let Some((Some(row), _)) = self.session(&session.client_id) else { return };
+        let is_moving = session.lock().replica.as_ref().is_some_and(|replica| replica.ownership.moving().is_some());
+        if !is_moving && row.absent_ms < u64::from(row.expiry_s) * 1000 {
+            self.update(session);
         }
     }
 
@@ -196,4 +212,8 @@ impl<'h> Rows<'h> {
         let answers = view.others().map(|node| self.cluster.send_notice(node, notice.clone()));
         Confirmation::all(answers.chain(self.cluster.routes_known()))
     }
+}
+
+fn is_presumed(state: &SessionState) -> bool {
+    state.replica.as_ref().is_some_and(|replica| replica.ownership.is_presumed())
 }

@@ -67,6 +67,8 @@ pub(crate) struct Replication {
     pub(crate) packet_ids: RwLock<RangeInclusive<u16>>,
     /// Cluster of brokers that the node has joined.
     cluster: OnceLock<Cluster>,
+    /// Nodes that the previous process had lost contact with while it was running.
+    lost_before_start: OnceLock<Vec<NodeId>>,
     /// Silence after which the sessions and wills of a node are taken over, in milliseconds.
     take_over_ms: u64,
     /// Last end of a connection whose client has connected to another node.
@@ -95,6 +97,7 @@ impl Replication {
             in_step_view: AtomicU64::new(0),
             packet_ids: RwLock::new(1..=u16::MAX),
             cluster: OnceLock::new(),
+            lost_before_start: OnceLock::new(),
             take_over_ms: (options.failover_timeout.as_millis() as u64).max(LOST_MS),
             yielded_ms: Mutex::default(),
             event_order: Mutex::default(),
@@ -107,6 +110,16 @@ impl Replication {
     pub(crate) fn turn_on(&self, cluster: Cluster) {
         // A node joins one cluster at most.
         let _ = self.cluster.set(cluster);
+    }
+
+    pub(crate) fn set_lost_before_start(&self, nodes: Vec<NodeId>) {
+        // A node joins one cluster at most.
+        let _ = self.lost_before_start.set(nodes);
+    }
+
+    /// Returns the nodes that the previous process had lost contact with while it was running.
+    pub(crate) fn lost_before_start(&self) -> &[NodeId] {
+        self.lost_before_start.get().map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Returns the view of the cluster, which is empty without one.

@@ -59,6 +59,11 @@ impl<S: Clone> Absences<S> {
         was_whole && !self.open.is_empty()
     }
 
+    /// Returns the nodes that are absent, or whose merge is not over yet.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.open.keys().copied()
+    }
+
     /// Takes the nodes that have returned, once all messages are merged or that has taken too long.
     pub fn take_heal(&mut self, now_ms: u64, is_merged: bool) -> Option<Heal<S>> {
         let until_ms = self.open.values().filter_map(|absence| absence.until_ms).max()?;

@@ -1,7 +1,7 @@
 //! Claim of a session by a new connection. [`feed::claim`](crate::table::claim) has the rules for its stamps.
 
 use crate::id::Stamp;
-pub use crate::table::claim::{is_by, of, revise};
+pub use crate::table::claim::{is_by, of, presume, revise};
 
 /// News that a client has connected to the sender.
 ///

@@ -23,6 +23,10 @@ pub struct Ownership {
     applied: Option<(Stamp, NodeId)>,
     /// End of the last connection at any node, negative if before the start of this one; `None` during a connection.
     gone_at_ms: Option<i64>,
+    /// True if this process has served the last connection, and no other node has taken over since.
+    is_first_hand: bool,
+    /// See [`SessionRow::is_presumed`].
+    is_presumed: bool,
     moving: Option<Moving>,
 }
 
@@ -94,12 +98,22 @@ impl Ownership {
     /// Creates the state of a session whose leader is the local node `own`.
     #[must_use]
     pub const fn new(own: NodeId) -> Self {
-        Self { own, leader: own, applied: None, gone_at_ms: None, moving: None }
+        Self {
+            own,
+            leader: own,
+            applied: None,
+            gone_at_ms: None,
+            is_first_hand: false,
+            is_presumed: false,
+            moving: None,
+        }
     }
 
     /// Records that the client has connected to the local node.
     pub const fn handle_connect(&mut self) {
         self.gone_at_ms = None;
+        self.is_first_hand = true;
+        self.is_presumed = false;
     }
 
     /// Records that the connection has ended `absent_ms` ago. Rows that came during the connection are still to be
@@ -128,7 +142,10 @@ impl Ownership {
         }
         let former_leader = std::mem::replace(&mut self.leader, leader);
         let is_same_claim = known_claim == Some(claim::of(stamp));
-        if is_same_claim && former_leader == self.own && self.is_leader() {
+        let is_still_leader = is_same_claim && former_leader == self.own && self.is_leader();
+        self.is_first_hand &= is_still_leader;
+        self.is_presumed = row.is_presumed || row.is_connected && self.is_leader() && !self.is_first_hand;
+        if is_still_leader {
             return Followed::StillLeader;
         }
         // A successor has only presumed the time at which the client has left. The node of the claim knows it.
@@ -138,10 +155,26 @@ impl Ownership {
         // A row that names this node as connected is from its last process.
         let is_gone = !row.is_connected || self.is_leader();
         // The row may have been on its way for long, so the earlier time is the better one.
-        let told_ms = time_before(now_ms, row.absent_ms);
+        // A node that missed the failover may have been on the client's side of a partition, so it starts counting now.
+        let has_missed_failover = row.is_presumed && is_same_claim && self.is_connected();
+        let told_ms = time_before(now_ms, if has_missed_failover { 0 } else { row.absent_ms });
         let known_ms = self.gone_at_ms.filter(|_| is_time_known).unwrap_or(told_ms);
         self.gone_at_ms = is_gone.then_some(known_ms.min(told_ms));
         Followed::NewTerms
+    }
+
+    /// Returns the corrected row if a successor has presumed the client gone, and the local node knows that it stayed
+    /// longer. The host writes that row as a revision, and then carries it out.
+    ///
+    /// `was_cut_off` is true if the previous process kept running after it had lost contact with the row's leader.
+    pub fn correct(&mut self, now_ms: u64, row: &SessionRow, stamp: Stamp, was_cut_off: bool) -> Option<SessionRow> {
+        let is_taken_over = row.is_presumed && row.leader != self.own.0 && claim::is_by(stamp, self.own);
+        let has_led_since_restart = self.applied.is_some_and(|(last, _)| claim::of(last) == claim::of(stamp));
+        let knows_better = self.is_leader() && (self.is_first_hand || was_cut_off && has_led_since_restart);
+        let absent_ms = self.absent_ms(now_ms).filter(|_| is_taken_over && knows_better)?;
+        // The session moves back, so the row decides whether its will is still pending.
+        self.leader = NodeId(row.leader);
+        Some(SessionRow { leader: self.own.0, is_connected: false, absent_ms, is_presumed: false, ..row.clone() })
     }
 
     /// Begins a move to the local node for a CONNECT, and returns true if the host has to claim the session. No move is
@@ -196,6 +229,12 @@ impl Ownership {
     #[must_use]
     pub fn absent_ms(&self, now_ms: u64) -> Option<u64> {
         self.gone_at_ms.map(|gone_at_ms| now_ms.saturating_sub_signed(gone_at_ms))
+    }
+
+    /// Returns true if no node saw the last connection end.
+    #[must_use]
+    pub const fn is_presumed(&self) -> bool {
+        self.is_presumed
     }
 
     /// Returns true if the client is connected to a node that answers.

@@ -43,6 +43,9 @@ pub struct SessionRow {
     /// Length of the client's absence when the row was written. A span, because no wall clock may end a session.
     #[prost(uint64, tag = "8")]
     pub absent_ms: u64,
+    /// True if no node saw the connection end, so that `absent_ms` counts from a failover or a restart.
+    #[prost(bool, tag = "9")]
+    pub is_presumed: bool,
 }
 
 /// Sessions at the receiving node that get a message.

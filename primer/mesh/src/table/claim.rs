@@ -31,7 +31,17 @@ pub const fn is_by(stamp: Stamp, node: NodeId) -> bool {
 /// stamp; the feed then decides by their marks. Nodes must differ in the upper 32 bits of their random identifiers.
 #[must_use]
 pub fn revise(stamp: Stamp, node: NodeId) -> Stamp {
-    let revision = (stamp.node.0 & REVISION) + if is_by(stamp, node) { OWN_STEP } else { 1 };
+    advance(stamp, if is_by(stamp, node) { OWN_STEP } else { 1 })
+}
+
+/// Returns the stamp for a revision that gets no precedence, even if the node of the claim writes it.
+#[must_use]
+pub fn presume(stamp: Stamp) -> Stamp {
+    advance(stamp, 1)
+}
+
+fn advance(stamp: Stamp, step: u64) -> Stamp {
+    let revision = (stamp.node.0 & REVISION) + step;
     Stamp { time: stamp.time, node: NodeId(of(stamp).node.0 | revision.min(REVISION)) }
 }
 

@@ -17,6 +17,7 @@ mod replacements;
 mod restarts;
 mod results;
 mod schedules;
+mod session_ends;
 mod sickness;
 mod stubs;
 mod take_overs;

@@ -57,6 +57,36 @@ fn the_expiry_runs_from_the_end_that_the_leader_reports_and_not_from_a_presumed_
 }
 
 #[test]
+fn presumed_absence_is_ignored_by_node_that_missed_failover() {
+    let claim = claim_by(A, 5);
+    let mut at_c = Ownership::new(C);
+    at_c.handle_row(100, &row(A, true), claim, None);
+    let expired = SessionRow { is_presumed: true, absent_ms: 5_000, ..row(B, false) };
+    at_c.handle_row(9_000, &expired, claim::revise(claim, B), Some(claim));
+    assert_eq!(at_c.absent_ms(9_000), Some(0));
+}
+
+#[test]
+fn leader_corrects_presumed_absence_only_if_it_outlived_the_contact() {
+    let claim = claim_by(A, 5);
+    let expired = SessionRow { is_presumed: true, absent_ms: 5_000, ..row(B, false) };
+    let correct = |mut at_a: Ownership, was_cut_off| {
+        at_a.correct(900, &expired, claim::revise(claim, B), was_cut_off).map(|row| (row.leader, row.absent_ms))
+    };
+    let mut running = Ownership::new(A);
+    running.handle_connect();
+    running.handle_disconnect(800, 0);
+    assert_eq!(correct(running, false), Some((A.0, 100)));
+
+    let mut restarted = Ownership::new(A);
+    restarted.handle_disconnect(0, 0);
+    restarted.handle_row(0, &row(A, true), claim, Some(claim));
+    assert!(restarted.is_presumed());
+    assert_eq!(correct(restarted.clone(), false), None);
+    assert_eq!(correct(restarted, true), Some((A.0, 900)));
+}
+
+#[test]
 fn a_move_begins_once_and_does_not_renew_an_expired_session() {
     let old = claim_by(A, 5);
     let mut at_b = Ownership::new(B);
