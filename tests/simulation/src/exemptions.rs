@@ -13,6 +13,9 @@ const RECOVERY: u64 = 5 * SECOND;
 /// Steps for which a follower may have a confirmed copy only in memory, under the load of a run.
 const FOLLOWER_LAG: u64 = SECOND / 4;
 
+/// Steps from the end of a connection until its will has reached all destinations, under the load of a run.
+const WILL_IN_FLIGHT: u64 = SECOND / 4;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
     /// The node's disk is lost while the cluster was short of copies.
@@ -31,8 +34,8 @@ pub(crate) enum Reason {
     /// The only other node could not store anything since its start, so nobody notices that this disk has gone back.
     /// The log gives out offsets again, and a reader that has had the lost records passes over as many new ones.
     ImageUnnoticed,
-    /// The cluster was short of copies from the end of a connection until the loss of a disk. The node of that disk may
-    /// have published the will at any time in between.
+    /// The cluster was short of copies from the end of a connection, or from just after it, until the loss of a disk.
+    /// The node of that disk may have published the will at any time in between.
     OnlyCopyOfWill,
     /// Two nodes have failed: one has lost its disk, and the other has not written the copies of its last moments.
     Unwritten,
@@ -61,10 +64,13 @@ pub(crate) enum Reason {
     /// A rule may fail over, repeat a batch that it failed to commit, run on both sides of a partition, or have its
     /// clock set back. Recorded for node 0, because it does not matter which node runs the rule.
     RuleRunsTwice,
-    /// A node may have run a rule without the latest state from another node, and the later value of each key in its state has won.
+    /// A node may have run a rule without the latest state from another node. The later value of each key then wins.
     RuleStateOverwritten,
     /// A disk is lost, possibly with the only copy of some readings or of a rule's latest state.
     RuleStateRestored,
+    /// A node stopped at this step, and was then forgotten and readmitted. The log continued in a new range without the
+    /// records that were in flight, and they reappear in the old one (docs/reference/logs.md#readmitted-nodes).
+    RecordsReappear,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,6 +105,7 @@ impl Exemptions {
                     all.add(Reason::NoMember, node, spell.steps.start..u64::MAX);
                 }
                 Fault::Forgotten => all.add(Reason::NoMember, node, spell.steps.start..u64::MAX),
+                Fault::Readmitted => all.add_readmission(schedule, spell),
                 fault if fault.is_split() => {
                     (0..schedule.nodes).for_each(|node| all.add(Reason::CutOff, node, spell.steps.clone()));
                 }
@@ -159,8 +166,9 @@ impl Exemptions {
         let steps = short.start.max(kept_until)..short.end;
         self.add(Reason::DiskLost, loss.node, steps.clone());
         self.add(Reason::OnlyCopy, loss.node, steps.clone());
+        let wills = if short.is_empty() { short.clone() } else { short.start - WILL_IN_FLIGHT..short.end };
         for node in 0..schedule.nodes {
-            self.add(Reason::OnlyCopyOfWill, node, short.clone());
+            self.add(Reason::OnlyCopyOfWill, node, wills.clone());
             self.add(Reason::OnlyReplica, node, steps.clone());
             if loss.fault == Fault::OldImage && !short.is_empty() {
                 // A record may have waited in an outbox for half a second.
@@ -188,6 +196,13 @@ impl Exemptions {
                 let last_moments = stops_at.saturating_sub(FOLLOWER_LAG)..stops_at.min(lost_at) + 1;
                 (0..schedule.nodes).for_each(|node| self.add(Reason::Unwritten, node, last_moments.clone()));
             }
+        }
+    }
+
+    fn add_readmission(&mut self, schedule: &Schedule, readmission: &Spell) {
+        let stops = restarts(schedule, readmission.node).map(|off| off.start);
+        if let Some(stop) = stops.filter(|stop| *stop < readmission.steps.start).max() {
+            (0..schedule.nodes).for_each(|node| self.add(Reason::RecordsReappear, node, stop..stop + 1));
         }
     }
 

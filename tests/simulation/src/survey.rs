@@ -35,8 +35,10 @@ const NO_SUBSCRIBERS: u8 = 0x10;
 #[derive(Debug, Default)]
 pub(crate) struct NodeState {
     pub(crate) zone: usize,
-    /// Queues of which the node is a holder, and the log if the node is a replica with all records that can be read.
+    /// Queues of which the node is a holder.
     pub(crate) held: BTreeSet<&'static str>,
+    /// Number of records in the node's replica of the log; `None` if the node is not a replica.
+    pub(crate) replica_records: Option<u64>,
     /// Payloads by topic.
     pub(crate) retained: BTreeMap<String, String>,
     /// Values of the registers that exist.
@@ -113,8 +115,7 @@ impl NodeState {
             let mut read = world.spawn(at, read_log);
             let read = world.within(TIMEOUT, |_| read.try_recv().ok());
             (state.records, state.log_error) = read.unwrap_or_else(|| (Vec::new(), Some("no answer".to_owned())));
-            let has_all = world.with(at, records_of_replica) >= Some(state.records.len() as u64);
-            state.held.extend(has_all.then_some(LOG));
+            state.replica_records = world.with(at, records_of_replica);
         }
         if world.has(Workload::Expiry) {
             state.has_visitors = publish(world, at, &[VISITORS.to_owned()], "anybody?")? != [NO_SUBSCRIBERS];

@@ -6,6 +6,9 @@ use primer::internal::log::PROVISIONAL_OFFSETS_FROM;
 
 use super::{Evidence, Verdict};
 
+/// A log that loses all its replicas continues at the next multiple of this offset.
+const FORCED_RANGE: u64 = 1_000_000_000_000;
+
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     let is_publish = |number| evidence.load.numbers.get(number).is_some_and(|sent| sent.publisher.is_some());
     for (at, state) in &evidence.survey.nodes {
@@ -13,7 +16,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
         // A provisional record is not part of the log yet. The log may have it already, and then drops it.
         let in_log = state.records.iter().filter(|(offset, _)| *offset < PROVISIONAL_OFFSETS_FROM);
         for (offset, number) in in_log.filter(|(_, number)| is_publish(*number)) {
-            if let Some(first) = offsets.insert(number, offset) {
+            let Some(first) = offsets.insert(number, offset) else { continue };
+            let has_reappeared = first / FORCED_RANGE < offset / FORCED_RANGE && evidence.may_reappear(*number);
+            if !has_reappeared {
                 return Err(format!(
                     "the log at node{at} has the message {number} at the offsets {first} and {offset}"
                 ));

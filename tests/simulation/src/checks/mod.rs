@@ -18,7 +18,13 @@ mod stream;
 mod wills;
 mod windows;
 
-use crate::{exemptions::Exemptions, load::Load, run::Violations, schedule::Workloads, survey::Survey};
+use crate::{
+    exemptions::{Exemptions, Reason},
+    load::{Load, numbers::Number},
+    run::Violations,
+    schedule::Workloads,
+    survey::Survey,
+};
 
 /// All that is known about a run.
 pub(crate) struct Evidence<'r> {
@@ -26,6 +32,16 @@ pub(crate) struct Evidence<'r> {
     pub(crate) load: &'r Load,
     pub(crate) survey: &'r Survey,
     pub(crate) exemptions: &'r Exemptions,
+}
+
+impl Evidence<'_> {
+    /// Returns true if a message was in flight at the step that [`Reason::RecordsReappear`] covers.
+    fn may_reappear(&self, number: Number) -> bool {
+        self.load.numbers.get(number).is_some_and(|sent| {
+            let mut in_flight = sent.sent_at..=sent.acknowledged_at.or(sent.ended_at).unwrap_or(self.survey.step);
+            in_flight.any(|step| self.exemptions.covers(Reason::RecordsReappear, sent.node, step))
+        })
+    }
 }
 
 /// Result of a checker. The error describes the first violation.

@@ -54,6 +54,10 @@ impl Client {
         self.connection.is_none()
     }
 
+    pub(crate) const fn is_connected(&self) -> bool {
+        self.is_connected
+    }
+
     /// Returns the messages at QoS 2 that wait for their PUBREL.
     pub(crate) fn unreleased(&self) -> impl Iterator<Item = &Publish> {
         self.unreleased.values()

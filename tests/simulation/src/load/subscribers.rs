@@ -20,6 +20,9 @@ pub(crate) const GROUP: &str = "$share/g/n/#";
 
 const LOG_GROUP: &str = "$share/analysts/$log/history";
 
+/// Session expiry of [`Habit::Brief`], in seconds.
+const BRIEF_EXPIRY_S: u32 = 5;
+
 /// The way in which a subscriber connects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Habit {
@@ -81,7 +84,7 @@ pub(crate) struct Subscriber {
     /// Numbers in the order of their first arrival.
     pub(crate) arrivals: Vec<Number>,
     pub(crate) got: BTreeSet<Number>,
-    /// Node and step at which a CONNACK has said that there is no session.
+    /// Node and step at which a CONNACK has said that there is no session, although it cannot have expired.
     pub(crate) lost_session: Option<(usize, u64)>,
     pub(crate) moves: Vec<Move>,
     /// Step at which the broker has last closed the connection.
@@ -92,7 +95,7 @@ pub(crate) struct Subscriber {
     repetitions_at_qos_2: usize,
 }
 
-/// Message at QoS 2 whose PUBLISH had arrived, and whose PUBREL had not, when a node closed the connection.
+/// Message at QoS 2 whose PUBLISH had arrived, and whose PUBREL had not, when the connection to a node ended.
 pub(crate) struct Interrupted {
     pub(crate) number: Number,
     pub(crate) node: usize,
@@ -102,8 +105,11 @@ pub(crate) struct Interrupted {
 impl Subscriber {
     fn subscribe(world: &mut World, role: &'static Role, node: usize) -> Self {
         let connect = persistent(role.name);
-        let connect =
-            if role.habit == Habit::Brief { wire::connect(Version::V5, role.name).session_expiry(5) } else { connect };
+        let connect = if role.habit == Habit::Brief {
+            wire::connect(Version::V5, role.name).session_expiry(BRIEF_EXPIRY_S)
+        } else {
+            connect
+        };
         let mut client = Client::default();
         client.dial(world, node, connect);
         client.send(&wire::subscribe(Version::V5, 1, &[(role.filter, role.qos)]));
@@ -136,12 +142,31 @@ impl Subscriber {
             let steps = world.steps..=world.steps;
             self.moves.push(Move { is_return, node, steps, is_answered: false, arrivals: self.arrivals.len() });
         }
+        if self.client.is_connected() {
+            self.record_interrupted(world.steps);
+        }
         self.client.dial(world, node, persistent(self.role.name));
+    }
+
+    fn record_interrupted(&mut self, step: u64) {
+        let node = self.client.node;
+        let numbers = self.client.unreleased().map(|message| number_in(&message.payload));
+        self.interrupted.extend(numbers.map(|number| Interrupted { number, node, step }));
+    }
+
+    /// Returns true if a brief session has been without a connection for its whole expiry interval.
+    fn has_expired(&self, now: u64) -> bool {
+        // The client notices the end of a connection one step after the broker.
+        let expires_at = |(_, closed_at)| closed_at - 1 + u64::from(BRIEF_EXPIRY_S) * SECOND;
+        let has_resumed = self.moves.iter().any(|moved| moved.is_answered);
+        let is_late = self.first_close.map(expires_at).is_some_and(|step| now >= step);
+        self.role.habit == Habit::Brief && !has_resumed && is_late
     }
 
     fn receive(&mut self, now: u64) {
         while let Some(event) = self.client.poll(now) {
             match event {
+                Event::Connected { session_present: false } if self.has_expired(now) => {}
                 Event::Connected { session_present: false } => {
                     self.lost_session.get_or_insert((self.client.node, now));
                 }
@@ -162,9 +187,7 @@ impl Subscriber {
                 Event::Closed => {
                     self.closed_at = Some(now);
                     self.first_close.get_or_insert((self.client.node, now));
-                    let numbers = self.client.unreleased().map(|message| number_in(&message.payload));
-                    let node = self.client.node;
-                    self.interrupted.extend(numbers.map(|number| Interrupted { number, node, step: now }));
+                    self.record_interrupted(now);
                 }
                 Event::Answer { .. } => {}
             }

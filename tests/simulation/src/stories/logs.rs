@@ -553,3 +553,33 @@ fn the_times_of_records_recover_with_the_clock() {
     let pauses = pauses_s(world, 1 - first);
     assert!(pauses[0] < -86_400.0 && (10.0..11.0).contains(&pauses[1]), "{pauses:?}");
 }
+
+/// The `placement` checker does not count records that reappear, so this story checks that they are copied.
+#[test]
+#[ignore = "slow"]
+fn records_of_readmitted_voter_are_replicated() {
+    // With this seed, node 1 is the voter and the head.
+    let world = &mut World::start_with(3_040_464, 2, [Workload::Log].into(), Observers::default());
+    world.run(5 * SECOND);
+    append(world, 0, 1..3);
+    let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
+    world.cut_off(1);
+    publisher.send(&wire::publish(Version::V5, "n/x", b"3").qos(1, 3).build());
+    world.run(SECOND / 4);
+    world.cut_power(1);
+    world.heal();
+    world.run(4 * SECOND);
+    let node = world.machines[1].id.to_string();
+    world.command(0, "cluster", &json!({"command": "forget", "node": node}));
+    world.run(2 * SECOND);
+    append(world, 0, 4..5);
+    assert_eq!(numbers(world, 0), [1, 2, 4]);
+
+    world.command(0, "cluster", &json!({"command": "readmit", "node": node}));
+    world.boot(1);
+    world.run(20 * SECOND);
+    assert_eq!(numbers(world, 0), [1, 2, 3, 4]);
+    world.cut_power(1);
+    world.run(5 * SECOND);
+    assert_eq!(numbers(world, 0), [1, 2, 3, 4]);
+}

@@ -33,6 +33,58 @@ fn stateful_rules_tolerate_clock_skew_and_partition() {
     replay(5000, 2, &workloads, &[(Fault::Split, 0, 900..2900)]);
 }
 
+/// The session expired while the CONNECT was waiting for the other node to respond over a slow link.
+#[test]
+#[ignore = "slow"]
+fn brief_session_survives_move_over_slow_link() {
+    let faults = [
+        (Fault::Split, 0, 900..1356),
+        (Fault::ThinLinks(SLOW_BYTES), 0, 1356..1856),
+        (Fault::DiskReadOnly, 0, 850..1848),
+    ];
+    replay(620_009, 2, &[Workload::BriefSession, Workload::Queues, Workload::Bridge, Workload::Expiry], &faults);
+}
+
+/// A draining node redirects the client to a frozen node. The session has expired by the time it tries the third node.
+#[test]
+#[ignore = "slow"]
+fn brief_session_may_expire_while_client_waits_for_frozen_node() {
+    let faults = [(Fault::Sleep, 1, 900..1128), (Fault::Drains, 0, 963..1013), (Fault::NeverReturns, 0, 1100..1150)];
+    replay(2_040_493, 3, &[Workload::BriefSession], &faults);
+}
+
+/// The only voter had stored a record but not yet forwarded it, so the publisher's node appended the record again.
+/// Seed 3010188 failed in the same way.
+#[test]
+#[ignore = "slow"]
+fn readmitted_voter_may_duplicate_records_in_flight() {
+    let faults =
+        [(Fault::PowerCut, 1, 900..1300), (Fault::Forgotten, 1, 1300..1350), (Fault::Readmitted, 1, 1500..1550)];
+    replay(3_040_464, 2, &[Workload::Log, Workload::Bridge, Workload::Expiry], &faults);
+    replay(3_040_464, 2, &[Workload::Log], &faults);
+}
+
+/// The subscriber left a node that could not reach its follower, and that node was then lost with the open exchanges.
+#[test]
+#[ignore = "slow"]
+fn pubrel_may_be_lost_with_unreplicated_leader() {
+    let faults = [
+        (Fault::Isolation, 1, 900..958),
+        (Fault::ThinLinks(SLOW_BYTES), 1, 958..1458),
+        (Fault::ThinLinks(SLOW_BYTES), 0, 1455..1910),
+        (Fault::NeverReturns, 2, 1282..1332),
+    ];
+    replay(2_020_231, 3, &[Workload::Sessions, Workload::Queues, Workload::Log, Workload::Bulk], &faults);
+}
+
+/// The other node was killed while the will was on its way to the log, and the only disk with the will was then lost.
+#[test]
+#[ignore = "slow"]
+fn will_in_flight_may_be_lost_with_its_only_disk() {
+    let faults = [(Fault::OldImage, 0, 900..1058), (Fault::Kill, 1, 916..985)];
+    replay(2_021_081, 2, &[Workload::Log, Workload::Wills], &faults);
+}
+
 /// The only node with some records gave no answer while it was reconciling, and the group gave the records up.
 #[test]
 #[ignore = "slow"]
