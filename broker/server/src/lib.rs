@@ -8,10 +8,11 @@
 //! of threads in `blocking`.
 //!
 //! 1. `limits`, `blocking`, `token_bucket`, `stats`: constants, small tools, and counters.
-//! 2. `restore_hold`, `options`: what the operator has set.
+//! 2. `restore_hold`, `certificate_renewal`, `options`: what the operator has set.
 //! 3. `access`, `bans`, `quotas`: who may connect, and what a client may do.
 //! 4. `schema`, `commands`: records in the store, and the requests and answers below `$CONTROL`.
-//! 5. `device_service`, `bridge_routes`, `loops`, `http_leases`: what the broker holds for devices, bridges and HTTP.
+//! 5. `device_service`, `bridge_routes`, `loops`, `inbound_order`, `http_leases`: what the broker holds for devices,
+//!    bridges and HTTP.
 //! 6. `publication`: a publish on its way, with the way on which it has come.
 //! 7. `diagnostics`, `settings`, `timers`, `shutdown`, `access_control`: parts of the hub, which know no session.
 //! 8. `session`: the state of sessions, and the hub that holds all shared state.
@@ -40,6 +41,7 @@ mod blocking;
 mod bridge_routes;
 pub mod bridging;
 mod broker;
+mod certificate_renewal;
 pub mod cluster;
 pub mod commands;
 mod connection;
@@ -49,6 +51,7 @@ pub mod diagnostics;
 mod failed_commits;
 mod housekeeper;
 mod http_leases;
+mod inbound_order;
 mod lifecycle;
 mod limits;
 mod listener;
@@ -78,6 +81,7 @@ pub use primer::{self, internal::storage};
 pub use self::{
     auth::scram::SCRAM_ITERATIONS,
     broker::{Broker, StartError},
+    certificate_renewal::{CertificateRenewer, Renewal},
     listener::{
         readiness,
         set::{Entrance, ListenerChange, ListenerError},

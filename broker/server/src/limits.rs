@@ -354,6 +354,27 @@ pub(crate) const FETCH_TRIES_MAX: usize = 5;
 /// Number of runs of done messages in a report that shows that messages have expired all over a queue.
 pub(crate) const SCATTERED_RUNS_MIN: usize = 1_024;
 
+/// Maximum size of the properties and payload of an incoming bridge message that can be resent after a merge. Commands
+/// are small, and a few large messages must not fill the table that all topics share.
+pub(crate) const INBOUND_CONTENT_BYTES_MAX: usize = 64 << 10;
+
+/// Advance of the cluster time after which a bridge connection gets a new timestamp, in milliseconds. Nodes make small
+/// adjustments all the time, and these must not look like new connections.
+pub(crate) const INBOUND_DRIFT_MS: u64 = 100;
+
+/// Maximum number of pairs of a session and a topic for which a node tracks the last incoming bridge message it sent.
+pub(crate) const INBOUND_SENT_MAX: usize = 10_000;
+
+/// Time without messages on a topic after which its newest incoming message is resent, in milliseconds. This is also
+/// the interval of the check.
+pub(crate) const INBOUND_QUIET_MS: u64 = 500;
+
+/// The same while sessions are still catching up. One session that never does must not block all corrections.
+pub(crate) const INBOUND_WAIT_MS: u64 = 10_000;
+
+/// Time for which the newest incoming messages are kept after the last stale one, in milliseconds.
+pub(crate) const INBOUND_KEPT_MS: u64 = 60_000;
+
 /// Maximum number of conflicts that the report of a partition names.
 pub(crate) const CONFLICTS_MAX: usize = 100;
 

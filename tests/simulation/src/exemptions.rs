@@ -47,6 +47,9 @@ pub(crate) enum Reason {
     /// The node has started with a wrong clock and could not ask another node, and has not learnt the right time
     /// afterwards: it has stopped again first, the other node's clock was wrong too, or the link has held up its hello.
     TimeNeverLearnt,
+    /// The node has started with a wrong clock during another fault, so its bridges may have stamped messages before it
+    /// learned the cluster time (docs/reference/bridges.md#order-of-incoming-messages).
+    StampedWithWrongTime,
     /// The node is on one side of a split, and a session that returns to it may have no copy there.
     CutOff,
     /// The node may lack messages that other nodes have, so a client that moves there can get newer ones first.
@@ -118,6 +121,10 @@ impl Exemptions {
                 for end in ends.filter(|end| spell.steps.contains(end)) {
                     all.add(Reason::ConnectUnwritten, node, end.saturating_sub(FOLLOWER_LAG)..end);
                 }
+            }
+            let is_during = |other: &Spell| other != spell && other.steps.contains(&spell.steps_off().end);
+            if matches!(spell.fault, Fault::BootsWith(_)) && schedule.spells.iter().any(is_during) {
+                all.add(Reason::StampedWithWrongTime, node, spell.steps.clone());
             }
             if spell.fault == Fault::NeverReturns {
                 all.add(Reason::MayHaveClients, node, spell.steps_off());
@@ -210,9 +217,9 @@ impl Exemptions {
         self.0.push(Exemption { reason, node, steps });
     }
 
-    /// Returns true if this reason applies at any time.
+    /// Returns true if anything in the run is exempt for this reason.
     pub(crate) fn has(&self, reason: Reason) -> bool {
-        self.0.iter().any(|exemption| exemption.reason == reason)
+        self.0.iter().any(|exemption| exemption.reason == reason && !exemption.steps.is_empty())
     }
 
     /// Returns true if what the node did at this step is exempt for this reason.

@@ -129,7 +129,7 @@ fn provoke(schedule: &Schedule, world: &World, load: &mut Load) {
 
 /// Gives a cluster without faults the time to merge and to deliver. Returns what is still wrong after that.
 pub(crate) fn settle(world: &mut World, load: &mut Load, exemptions: &Exemptions) -> Violations {
-    let patience = if world.has(Workload::Bridge) { BRIDGE_TURN + 10 * SECOND } else { TIMEOUT };
+    let patience = if world.has_bridge() { BRIDGE_TURN + 10 * SECOND } else { TIMEOUT };
     let end = world.steps + patience;
     // The first look comes after all that the last fault can still cause, such as wills.
     let mut pause = LOST_MS * SECOND / 1000 + SECOND / 2;

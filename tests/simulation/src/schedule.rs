@@ -42,6 +42,8 @@ pub(crate) enum Workload {
     Log,
     Rule,
     Bridge,
+    /// Commands that inbound bridges deliver to valves.
+    Commands,
     /// Retained messages that are replaced and deleted.
     Retained,
     Wills,
@@ -307,6 +309,8 @@ impl Schedule {
     pub(crate) fn of(seed: u64) -> Self {
         let mut schedule = Self::draw(seed);
         schedule.workloads.insert(Workload::SkewedClocks);
+        // These are drawn separately, so that a seed keeps its other workloads and its faults.
+        schedule.workloads.extend(Dice::new(seed, "has commands").one_in(2).then_some(Workload::Commands));
         schedule.workloads.extend(Dice::new(seed, "stateful rules").one_in(2).then_some(Workload::StatefulRules));
         schedule
     }

@@ -11,7 +11,10 @@ import itertools
 import json
 import os
 import re
+import shlex
 import shutil
+import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -80,6 +83,11 @@ class Machine:
         target.parent.mkdir(parents=True, exist_ok=True)
         target.mkdir() if os.path.isdir(source) else target.touch()
         run("mount", "--rbind", source, target)
+
+    def create_directories(self):
+        for path in [self.root / "data", self.root / "run/primer"]:
+            path.mkdir(parents=True)
+            os.chown(path, USER, GROUP)
 
     def plug_in(self, address=None):
         number = next(HOST_NUMBERS)
@@ -281,9 +289,7 @@ def start_gateways():
     """Sets up a pair with `init` and `init --join`, then cuts the power to both."""
     first, second = pair = [Machine("gate-a"), Machine("gate-b")]
     for node in pair:
-        for path in [node.root / "data", node.root / "run/primer"]:
-            path.mkdir(parents=True)
-            os.chown(path, USER, GROUP)
+        node.create_directories()
         node.plug_in()
         if node is first:
             node.primer("init")
@@ -342,6 +348,105 @@ def gateways_reconnect_by_command():
     for node in pair:
         node.start()
     wait_for_pair(pair)
+
+
+def served_certificate(node, host=None, port=8883):
+    """Returns the certificate that a device with the site's ca.crt accepts for `host`, or None."""
+    context = ssl.create_default_context(cafile=node.root / "data/ca.crt")
+    try:
+        with socket.create_connection((node.address, port), timeout=5) as stream:
+            with context.wrap_socket(stream, server_hostname=host or node.address) as tls:
+                return tls.getpeercert(binary_form=True)
+    except OSError:
+        return None
+
+
+def certificate_alarms(node):
+    alarms = json.loads(node.primer("status", "--json", check=False).stdout)["alarms"]
+    return [alarm for alarm in alarms if alarm["name"] == "certificate"]
+
+
+def change_address(node, address):
+    run("ip", "-n", node.network, "address", "del", f"{node.address}/24", "dev", "eth0")
+    run("ip", "-n", node.network, "address", "add", f"{address}/24", "dev", "eth0")
+    node.address = address
+
+
+def add_docker_bridge(node):
+    for line in ["link add docker0 up type bridge", "address add 172.17.0.1/16 dev docker0"]:
+        run("ip", "-n", node.network, *line.split())
+
+
+def init_gateway(*options):
+    node = Machine("gate")
+    node.create_directories()
+    node.plug_in()
+    node.primer("init", *options)
+    return node
+
+
+def start_and_wait(node):
+    node.start()
+    wait_until(f"{node.name} is healthy", node.is_healthy)
+
+
+def certificates_follow_addresses():
+    pair = start_gateways()
+    for node in pair:
+        node.plug_in()
+        add_docker_bridge(node)
+        node.start()
+    for node in pair:
+        wait_until(f"{node.name} has a valid certificate after startup", lambda: served_certificate(node))
+    node = pair[1]
+    file = (node.root / "data/server.crt").read_bytes()
+    change_address(node, "10.0.0.200")
+    for port in [8883, 18083]:
+        wait_until(f"port {port} has a valid certificate again", lambda: served_certificate(node, port=port))
+    assert served_certificate(node) == served_certificate(node, "gate-b.local", 18083)
+    assert (node.root / "data/server.crt").read_bytes() == file, "renewal wrote to flash"
+    assert not certificate_alarms(node)
+
+
+def certificate_alarm_in_new_network():
+    node = init_gateway("--host", "mqtt.example.com", "--host", "10.0.0.250")
+    start_and_wait(node)
+    change_address(node, "10.0.0.200")
+    wait_until("the certificate is renewed", lambda: served_certificate(node))
+    assert served_certificate(node, "mqtt.example.com") and served_certificate(node, "10.0.0.250")
+
+    run("ip", "address", "add", "192.168.7.1/24", "dev", "lan")
+    change_address(node, "192.168.7.2")
+    wait_until("the alarm is raised", lambda: certificate_alarms(node))
+    [alarm] = certificate_alarms(node)
+    assert "192.168.7.2" in alarm["text"] and not served_certificate(node), alarm
+    node.broker.terminate()
+    node.broker.wait(30)
+    node.primer(*shlex.split(re.search(r"`primer ([^`]+)`", alarm["hint"])[1]))
+    start_and_wait(node)
+    for host in [node.address, "mqtt.example.com", "10.0.0.250"]:
+        assert served_certificate(node, host), host
+    assert not certificate_alarms(node)
+
+
+def third_party_certificate_alarm():
+    node = init_gateway()
+
+    def install(names):
+        files = ["-keyout", node.root / "data/server.key", "-out", node.root / "data/server.crt"]
+        options = "-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 -subj /CN=gate".split()
+        run("openssl", "req", *options, "-addext", f"subjectAltName={names}", *files)
+        shutil.copy(node.root / "data/server.crt", node.root / "data/ca.crt")
+
+    install(f"DNS:mqtt.example.com,IP:{node.address}")
+    start_and_wait(node)
+    time.sleep(3)  # the broker checks its addresses every 2 s
+    change_address(node, "10.0.0.200")
+    wait_until("the alarm is raised", lambda: certificate_alarms(node))
+    # The address belongs to a router or a load balancer, and was never this machine's.
+    install("DNS:mqtt.example.com,IP:10.0.0.250")
+    wait_until("the new certificate is served", lambda: served_certificate(node, "10.0.0.250"))
+    wait_until("the alarm is cleared", lambda: not certificate_alarms(node))
 
 
 os.umask(0o022)

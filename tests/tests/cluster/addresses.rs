@@ -65,3 +65,22 @@ fn gateways_reconnect_by_hostname_after_addresses_change() {
 fn command_in_alarm_reunites_gateways_without_dns() {
     run_scenario("gateways_reconnect_by_command");
 }
+
+/// Regression: after an address change, TLS clients rejected the certificate, and the status reported no problem.
+#[test]
+#[ignore = "needs root, for namespaces"]
+fn certificates_are_renewed_after_address_change() {
+    run_scenario("certificates_follow_addresses");
+}
+
+#[test]
+#[ignore = "needs root, for namespaces"]
+fn command_in_alarm_renews_certificate_in_new_network() {
+    run_scenario("certificate_alarm_in_new_network");
+}
+
+#[test]
+#[ignore = "needs root, for namespaces, and openssl"]
+fn third_party_certificate_raises_alarm_after_address_change() {
+    run_scenario("third_party_certificate_alarm");
+}

@@ -9,7 +9,6 @@ use std::{
 
 use primer::internal::{
     cluster::Confirmation,
-    frontend::SubscriberKey,
     storage::{CommitId, Move},
 };
 use primer_core::{
@@ -20,12 +19,14 @@ use primer_core::{
 };
 use primer_mqtt::{
     ReasonCode,
+    codec::properties::{PropertiesBuf, Property},
     session::{Incoming, PublishToken},
 };
 
 use super::{Bridging, BrokerName};
 use crate::{
-    access::Identity,
+    access::{BRIDGE_PREFIX, Identity},
+    inbound_order::{INLET, ORDER, Stamper},
     listener::readiness,
     loops::Trust,
     publish::{
@@ -58,6 +59,7 @@ pub struct Inlet {
     identity: Arc<Identity>,
     session: Arc<SharedSession>,
     remote: BrokerName,
+    stamper: Stamper,
     acks: Acks,
     stored: Pending<CommitId, Vec<PendingAck>>,
     copied: VecDeque<(Arc<Confirmation>, PendingAck)>,
@@ -69,9 +71,11 @@ impl Inlet {
     pub fn new(bridging: &Bridging, identity: Arc<Identity>, remote: BrokerName) -> Self {
         let hub = Arc::clone(&bridging.0);
         let queue = Backlog::new(Arc::clone(&hub.settings.queue_bounds()));
-        let session = Arc::new(SharedSession::new(SubscriberKey(u64::MAX), Arc::clone(&identity.client_id), queue));
+        let session = Arc::new(SharedSession::new(INLET, Arc::clone(&identity.client_id), queue));
         let (acks, stored, copied) = Default::default();
-        Self { hub, identity, session, remote, acks, stored, copied }
+        let bridge = identity.client_id.strip_prefix(BRIDGE_PREFIX).unwrap_or(&identity.client_id);
+        let stamper = Stamper::new(&hub.plane.node, bridge);
+        Self { hub, identity, session, remote, stamper, acks, stored, copied }
     }
 
     /// Lets the broker remember outgoing messages from now on, if the remote can return messages without marks.
@@ -99,6 +103,9 @@ impl Inlet {
                 token.into_iter().for_each(|token| bridged::acknowledge(&mut self.acks, token));
                 continue;
             };
+            let properties = hub.replication.is_on().then(|| stamped(incoming, &self.stamper.stamp(&hub.plane.node)));
+            let properties = properties.as_ref().map_or(incoming.properties, PropertiesBuf::as_properties);
+            let incoming = &Incoming { properties, ..incoming.clone() };
             let trust = if is_dispatched { Trust::None } else { Trust::Number };
             let screened =
                 bridged::publish(hub, &mut batch, &mut self.acks, &from, trust, &[Arrival { incoming, token }]);
@@ -164,4 +171,13 @@ impl Inlet {
         }
         has_some
     }
+}
+
+/// Returns the properties of a message with its stamp. A stamp from an upstream cluster is replaced.
+fn stamped(incoming: &Incoming<'_>, stamp: &str) -> PropertiesBuf {
+    let is_stamp = |property: &Property<'_>| matches!(property, Property::UserProperty(ORDER, _));
+    let mut properties = PropertiesBuf::new();
+    properties.extend(incoming.properties.iter().filter(|property| !is_stamp(property)));
+    properties.extend([Property::UserProperty(ORDER, stamp)]);
+    properties
 }

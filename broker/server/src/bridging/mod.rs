@@ -20,6 +20,7 @@ use primer_mqtt::codec::packet::QoS;
 pub use self::inlet::{IncomingPublish, Inlet};
 use crate::{
     access::{Action, BRIDGE_PREFIX, Identity, Reading, Verification},
+    certificate_renewal::CertificateRenewer,
     limits::SWEEP_SLICE,
     loops::{Exit, Passage},
     options::Options,
@@ -37,6 +38,12 @@ pub use crate::{
 pub struct Bridging(pub(crate) Arc<Hub>);
 
 impl Bridging {
+    /// Sets the hook that renews the listeners' certificates. Only the first call has an effect.
+    pub fn set_certificate_renewer(&self, renewer: Arc<dyn CertificateRenewer>) {
+        // A second hook is ignored, as documented.
+        let _ = self.0.certificate_renewal.renewer.set(renewer);
+    }
+
     /// Returns the identity of a bridge: the user `bridge/NAME`.
     #[must_use]
     pub fn identity(name: &str) -> Arc<Identity> {

@@ -22,6 +22,8 @@ use crate::{
 /// Delivers messages, and answers those that need an answer: at once, or when they are durable.
 pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
+    let marked = mark_stale(hub, messages);
+    let messages = marked.as_deref().unwrap_or(messages);
     let mut batch = Batch::of_other_node(hub);
     let mut answers = Vec::new();
     let mut waiting = Vec::new();
@@ -68,6 +70,23 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
             ));
         }
     }
+}
+
+/// Returns a copy of the messages in which stale messages from bridges are marked, or `None` if there are none.
+fn mark_stale(hub: &Hub, messages: &[Arrived]) -> Option<Vec<Arrived>> {
+    let copy = |arrived: &Arrived| Arrived {
+        forwarded: arrived.forwarded.clone(),
+        audience: arrived.audience.clone(),
+        ..*arrived
+    };
+    let mut marked: Option<Vec<Arrived>> = None;
+    for (index, arrived) in messages.iter().enumerate() {
+        if let Some(stale) = hub.replication.inbound_order.handle_arrival(&hub.plane.node, &arrived.forwarded.message) {
+            hub.stats.counters.totals.inbound_stale.add(1);
+            marked.get_or_insert_with(|| messages.iter().map(copy).collect())[index].forwarded.message = stale;
+        }
+    }
+    marked
 }
 
 /// Returns true if two messages are routed together, like consecutive publishes of one client.

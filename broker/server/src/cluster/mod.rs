@@ -12,6 +12,7 @@ pub(crate) mod calls;
 pub(crate) mod client_ids;
 pub(crate) mod connecting;
 pub(crate) mod heal_reports;
+mod inbound_corrections;
 pub(crate) mod leaving;
 mod lost_contacts;
 pub(crate) mod partition_heal;

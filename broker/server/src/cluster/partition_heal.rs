@@ -10,6 +10,7 @@ use serde_json::json;
 
 use crate::{
     commands::cluster,
+    inbound_order,
     limits::HEALS_KEPT_MAX,
     publication::{Publication, qos_of},
     publish::{
@@ -45,6 +46,10 @@ pub(super) fn tick(hub: &Hub, absences: &mut Absences<Counters>, cluster: &Clust
     withdraw_wills(hub, cluster);
     let is_complete = hub.replication.is_in_step() && hub.plane.node.backend().are_queues_in_step();
     if let Some(heal) = absences.take_heal(now_ms, is_complete) {
+        for stream in inbound_order::split_streams(&hub.plane.node) {
+            let (bridge, topic) = stream.bridge_and_topic();
+            hub.replication.note_conflict(json!({"bridge": bridge, "incoming": topic}));
+        }
         report(hub, cluster, &heal, is_complete);
     }
 }

@@ -10,11 +10,12 @@ use primer_core::commit::Refused;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
+    inbound_corrections,
     lost_contacts::{self, LostContacts},
     partition_heal, reconcile, reports, retained_corrections, take_over,
 };
 use crate::{
-    limits::{IDLE_TICK, REPLICA_TICK, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
+    limits::{IDLE_TICK, INBOUND_QUIET_MS, REPLICA_TICK, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
     replication::rows::Rows,
     session::{hub::Hub, replication_state::Replication},
     will::in_cluster,
@@ -46,6 +47,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
     let mut absences = Absences::default();
     let mut lost_contacts = LostContacts::new(&hub.plane);
     let mut last_failed = None;
+    let mut inbound_check_ms = 0;
     let mut alarm = UnderReplicationAlarm::default();
     while !cluster.has_ended() {
         let now_ms = hub.plane.clock.now_ms();
@@ -75,6 +77,10 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         partition_heal::tick(&hub, &mut absences, &cluster, now_ms);
         lost_contacts.update(&hub, now_ms, absences.nodes());
         retained_corrections::send_due(&hub, &cluster, now_ms);
+        if now_ms >= inbound_check_ms {
+            inbound_check_ms = now_ms + INBOUND_QUIET_MS;
+            inbound_corrections::tick(&hub, &cluster, now_ms);
+        }
         sleep(begun.elapsed().clamp(REPLICA_TICK, IDLE_TICK)).await; // many busy replicas leave time for clients
         let has_busy_replicas = replication.agenda.lock().is_busy();
         if !has_busy_replicas && replication.kept_wills.lock().is_empty() {

@@ -1,6 +1,6 @@
 //! Listeners, which accept connections within the limits and start a task for each.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer_diagnostic::Diagnostic;
 use primer_dial::deflate::{ACCEPTANCE, Inflating};
@@ -38,9 +38,40 @@ fn warn_of_expiry(hub: &Hub, listener: &Listener) {
     }
 }
 
-/// Loads certificates that have changed on disk, for new connections. `present` returns the listeners.
+/// Lets the host program renew the listeners' certificates. Returns the remaining problems, by listener name.
+async fn renew_certificates(hub: &Hub, listeners: Vec<Arc<Listener>>) -> BTreeMap<String, Diagnostic> {
+    let renewer = hub.certificate_renewal.renewer.get().cloned();
+    let Some(renewer) = renewer.filter(|_| listeners.iter().any(|listener| listener.tls().is_some())) else {
+        return BTreeMap::new();
+    };
+    let node = hub.plane.node.clone();
+    let renew = move || {
+        let problem = |listener: &Arc<Listener>| {
+            let problem = listener.tls()?.renew(|path, certificate| renewer.check(&node, path, certificate))?;
+            Some((listener.name().to_owned(), problem))
+        };
+        listeners.iter().filter_map(problem).collect()
+    };
+    primer::internal::system::spawn_blocking(renew).await.unwrap_or_default()
+}
+
+/// Replaces the problems of the listeners in `reported` with `current`, and logs the new ones.
+fn report_problems(hub: &Hub, reported: &mut Vec<String>, current: BTreeMap<String, Diagnostic>) {
+    let mut problems = hub.certificate_renewal.problems.lock();
+    for (listener, Diagnostic { message, hint }) in &current {
+        if problems.get(listener).is_none_or(|known| known.message != *message) {
+            tracing::warn!(listener, reason = message, hint, "TLS certificate needs renewal");
+        }
+    }
+    problems.retain(|listener, _| !reported.contains(listener));
+    *reported = current.keys().cloned().collect();
+    problems.extend(current);
+}
+
+/// Loads or renews certificates that have changed, for new connections. `present` returns the listeners.
 pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<Arc<Listener>>) {
     let mut warn_at = Instant::now();
+    let mut reported = Vec::new();
     loop {
         // The listeners are read under the lock, so that no listener returns that a reload has just removed.
         hub.diagnostics.certificates.lock().extend(present().iter().filter_map(|listener| listener.expiries()));
@@ -48,6 +79,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
             warn_at += Duration::from_secs(DAY_S);
             present().iter().for_each(|listener| warn_of_expiry(&hub, listener));
         }
+        report_problems(&hub, &mut reported, renew_certificates(&hub, present()).await);
         sleep(limits::CERTIFICATE_LOOK_INTERVAL).await;
         for listener in present() {
             let Some(tls) = listener.tls().cloned().filter(Tls::files_changed) else { continue };

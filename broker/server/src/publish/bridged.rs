@@ -111,6 +111,14 @@ pub(crate) fn publish(
     screened
 }
 
+/// Records the messages that a bridge of this node has received, once permissions and rules have accepted them.
+#[inline(never)]
+pub(super) fn record_order(hub: &Hub, burst: Burst<'_, '_>) {
+    for publication in burst.iter() {
+        hub.replication.inbound_order.handle_received(&hub.plane.node, &publication.parts(), publication.qos as u8);
+    }
+}
+
 /// Acknowledges a publish that needs no destination, in its turn.
 pub(crate) fn acknowledge(acks: &mut Acks, token: PublishToken) {
     let ack = acks.open(token);

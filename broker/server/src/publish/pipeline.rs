@@ -38,6 +38,7 @@ use super::{
 use crate::{
     access::{self, Identity},
     access_control::AccessControl,
+    inbound_order::INLET,
     loops::{BrokerName, is_marked},
     publication::{
         Burst, Provenance, Publication, expires_at_ms,
@@ -365,6 +366,9 @@ fn give_to_all(
                 routed = Burst::one(&unretained);
             }
         }
+    }
+    if burst.first().from == Some(INLET) {
+        bridged::record_order(hub, burst);
     }
     hub.diagnostics.topics.note(batch.now_ms, burst);
     let Routed { marking, groups } =

@@ -29,6 +29,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::retained_notes::RetainedNotes;
 use crate::{
+    inbound_order::InboundOrder,
     limits::{CONFLICTS_MAX, FETCHES_MAX, REPLICA_TICK},
     options::cluster::ClusterOptions,
 };
@@ -58,6 +59,7 @@ pub(crate) struct Replication {
     pub(crate) retained_wills: Mutex<RetainedWills>,
     pub(crate) kept_wills: Mutex<KeptWills<Awaited>>,
     pub(crate) last_values: Mutex<LastValues>,
+    pub(crate) inbound_order: InboundOrder,
     /// Latest reports of healed partitions, oldest first.
     pub(crate) heals: Mutex<VecDeque<crate::commands::cluster::Heal>>,
     /// Conflicts for the next report.
@@ -92,6 +94,7 @@ impl Replication {
             retained_wills: Mutex::default(),
             kept_wills: Mutex::default(),
             last_values: Mutex::default(),
+            inbound_order: InboundOrder::default(),
             heals: Mutex::default(),
             conflicts: Mutex::default(),
             in_step_view: AtomicU64::new(0),

@@ -416,6 +416,10 @@ impl SessionState {
                             delivery.payload,
                         );
                     }
+                    if replica.is_some() && !delivery.forward.is_empty() && item.lease.is_none() {
+                        let order = &hub.replication.inbound_order;
+                        order.handle_sent(&hub.plane.node, &self.client_id, delivery.topic, delivery.forward);
+                    }
                     if item.lease.is_some() {
                         self.on_lease_sent(position);
                     } else if let Some(replica) = &mut self.replica {

@@ -54,6 +54,10 @@ pub struct Totals {
     pub subscribes_denied: Count,
     /// UNSUBSCRIBE packets received.
     pub unsubscribes: Count,
+    /// Incoming bridge messages that reached this node after a newer message on the same topic.
+    pub inbound_stale: Count,
+    /// Incoming bridge messages that were resent so that subscribers end on the newest one.
+    pub inbound_resent: Count,
 }
 
 impl Totals {

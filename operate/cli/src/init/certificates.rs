@@ -9,11 +9,18 @@ use anyhow::Context;
 use ipnet::{IpNet, Ipv4Net};
 use primer::internal::tls::own_networks;
 use rcgen::{
-    BasicConstraints, CertificateParams, CidrSubnet, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
-    IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
+    BasicConstraints, Certificate, CertificateParams, CidrSubnet, CustomExtension, DnType, ExtendedKeyUsagePurpose,
+    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData, SubjectPublicKeyInfo,
+    date_time_ymd,
 };
 use serde::{Deserialize, Serialize};
-use x509_parser::{extensions::GeneralName, oid_registry::OID_X509_EXT_NAME_CONSTRAINTS, pem::parse_x509_pem};
+use x509_parser::{
+    certificate::X509Certificate,
+    extensions::{GeneralName, ParsedExtension},
+    oid_registry::OID_X509_EXT_NAME_CONSTRAINTS,
+    pem::parse_x509_pem,
+    x509::X509Name,
+};
 
 /// Domain of multicast DNS (RFC 6762), in which each later box has a name.
 const LOCAL_DOMAIN: &str = "local";
@@ -35,19 +42,31 @@ impl Certified {
     pub(crate) fn hosts_if_from_site_ca(&self) -> Option<Vec<String>> {
         let (_, pem) = parse_x509_pem(self.certificate.as_bytes()).ok()?;
         let certificate = pem.parse_x509().ok()?;
-        if !certificate.issuer().iter_common_name().next()?.as_str().ok()?.starts_with(CA_NAME) {
-            return None;
-        }
-        let host = |name: &GeneralName<'_>| match *name {
-            GeneralName::DNSName(name) => Some(name.to_owned()),
-            GeneralName::IPAddress(bytes) => {
-                let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-                Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
-            }
-            _ => None,
-        };
-        Some(certificate.subject_alternative_name().ok()??.value.general_names.iter().filter_map(host).collect())
+        is_from_site_ca(&certificate).then(|| hosts_of(&certificate))
     }
+}
+
+/// Returns true if the issuer is a CA from `primer init`, though not necessarily the site's current one.
+pub(super) fn is_from_site_ca(certificate: &X509Certificate<'_>) -> bool {
+    common_name(certificate.issuer()).is_some_and(|name| name.starts_with(CA_NAME))
+}
+
+/// Returns the names and addresses that a certificate is valid for.
+pub(super) fn hosts_of(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let host = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            Some(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()?.to_string())
+        }
+        _ => None,
+    };
+    let extension = certificate.subject_alternative_name().ok().flatten();
+    extension.iter().flat_map(|extension| &extension.value.general_names).filter_map(host).collect()
+}
+
+fn common_name<'n>(name: &'n X509Name<'_>) -> Option<&'n str> {
+    name.iter_common_name().next()?.as_str().ok()
 }
 
 /// Authority of a site.
@@ -91,14 +110,42 @@ impl Authority {
 
     /// Issues a node's certificate for a private key in PEM format, or for a new key.
     pub(crate) fn sign(&self, name: &str, hosts: &[String], key: Option<&str>) -> Result<Certified, rcgen::Error> {
-        let issuer = Issuer::from_ca_cert_pem(&self.own.certificate, KeyPair::from_pem(&self.own.key)?)?;
+        let key = key.map_or_else(KeyPair::generate, KeyPair::from_pem)?;
         // With the space, no client takes the common name for a host outside of the constraints.
-        let mut parameters = parameters(&format!("Primer {name}"), hosts)?;
+        let certificate = self.issue(&format!("Primer {name}"), hosts, &key)?;
+        Ok(Certified { certificate: certificate.pem(), key: key.serialize_pem() })
+    }
+
+    /// Issues a certificate for other hosts, with the subject and the key of `original`. Returns it in DER format.
+    pub(super) fn reissue(&self, original: &X509Certificate<'_>, hosts: &[String]) -> Result<Vec<u8>, rcgen::Error> {
+        let key = SubjectPublicKeyInfo::from_der(original.public_key().raw)?;
+        let name = common_name(original.subject()).ok_or(rcgen::Error::CouldNotParseCertificate)?;
+        Ok(self.issue(name, hosts, &key)?.der().to_vec())
+    }
+
+    /// Returns true if a certificate names this CA's key as that of its issuer.
+    pub(super) fn has_issued(&self, certificate: &X509Certificate<'_>) -> bool {
+        let Ok((_, pem)) = parse_x509_pem(self.own.certificate.as_bytes()) else { return false };
+        let Ok(own) = pem.parse_x509() else { return false };
+        let issuer_key = certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
+            _ => None,
+        });
+        own.iter_extensions().any(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(key) => issuer_key.is_some_and(|issuer| issuer.0 == key.0),
+            _ => false,
+        })
+    }
+
+    fn issue(&self, name: &str, hosts: &[String], key: &impl PublicKeyData) -> Result<Certificate, rcgen::Error> {
+        let issuer = Issuer::from_ca_cert_pem(&self.own.certificate, KeyPair::from_pem(&self.own.key)?)?;
+        let mut parameters = parameters(name, hosts)?;
+        // The default serial number is derived from the key, and Firefox rejects two certificates with the same one.
+        parameters.serial_number = Some(primer::internal::system::random().into());
         parameters.is_ca = IsCa::ExplicitNoCa;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.use_authority_key_identifier_extension = true; // strict clients demand it (RFC 5280, 4.2.1.1)
-        let key = key.map_or_else(KeyPair::generate, KeyPair::from_pem)?;
-        Ok(Certified { certificate: parameters.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
+        parameters.signed_by(key, &issuer)
     }
 }
 

@@ -1,6 +1,7 @@
 //! `primer init`: the configuration, the certificate and the data directory of a box in a local network.
 
 pub(crate) mod certificates;
+mod renewal;
 mod site;
 
 use std::{
@@ -19,11 +20,11 @@ use primer::internal::{
 use primer_config::{Flags, Origin, Settings, mosquitto::Service};
 use primer_diagnostic::Diagnostic;
 
-pub(crate) use self::site::share_authority;
 use self::{
     certificates::Authority,
     site::{Logins, Site},
 };
+pub(crate) use self::{renewal::Renewer, site::share_authority};
 use crate::{
     atomic_write, config, context::Contexts, control::Connection, data_dir, operator_socket::SERVICE_SOCKET, report,
     system_service,

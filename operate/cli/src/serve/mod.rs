@@ -202,6 +202,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
     let prepare = |bridging: &Bridging| {
         let node = bridging.node();
         crate::init::share_authority(node);
+        bridging.set_certificate_renewer(Arc::new(crate::init::Renewer::default()));
         let levels = log.level.serve(node);
         node.backend().set_commands("config", Arc::new(reload_router));
         parts = Some(Services::start(bridging, settings, authority, levels)?);

@@ -1,6 +1,7 @@
 //! The invariants of a cluster. Each has a checker in a file of its own, which judges what the clients have seen.
 
 mod acknowledged;
+mod commands;
 mod deleted;
 mod drained;
 mod expiry;
@@ -50,7 +51,7 @@ type Verdict = Result<(), String>;
 type Checker = fn(&Evidence<'_>) -> Verdict;
 
 /// Invariants that have to hold in the end. A cluster that is still merging may violate them.
-const EVENTUAL: [(&str, Checker); 14] = [
+const EVENTUAL: [(&str, Checker); 15] = [
     ("acknowledged", acknowledged::check),
     ("wills", wills::check),
     ("drained", drained::check),
@@ -58,6 +59,7 @@ const EVENTUAL: [(&str, Checker); 14] = [
     ("deleted", deleted::check),
     ("later_wins", later_wins::check),
     ("last_value", last_value::check),
+    ("commands", commands::check),
     ("presence", presence::check),
     ("expiry", expiry::check),
     ("status", status::check),

@@ -1,6 +1,7 @@
 //! The clients of a run, and what they have sent and seen. The module `checks` judges it.
 
 pub(crate) mod client;
+pub(crate) mod commands;
 pub(crate) mod devices;
 pub(crate) mod expiry;
 pub(crate) mod meters;
@@ -16,6 +17,7 @@ use serde_json::json;
 pub(crate) use self::subscribers::persistent;
 use self::{
     client::Client,
+    commands::Commands,
     devices::Devices,
     expiry::Visitors,
     meters::Meters,
@@ -46,6 +48,7 @@ pub(crate) struct Load {
     pub(crate) subscribers: Subscribers,
     pub(crate) wills: Wills,
     pub(crate) registers: Registers,
+    pub(crate) commands: Option<Commands>,
     pub(crate) devices: Option<Devices>,
     pub(crate) visitors: Option<Visitors>,
     pub(crate) meters: Option<Meters>,
@@ -75,6 +78,7 @@ impl Load {
             subscribers: Subscribers::begin(world),
             wills: Wills::default(),
             registers: Registers::new(world),
+            commands: world.has(Workload::Commands).then(|| Commands::begin(world)),
             devices: world.has(Workload::Devices).then(|| Devices::new(world.seed)),
             visitors: world.has(Workload::Expiry).then(|| Visitors::begin(world)),
             meters: world.has(Workload::StatefulRules).then(|| Meters::begin(world)),
@@ -95,6 +99,9 @@ impl Load {
         self.publishers.act(world, &mut self.numbers, is_busy);
         self.subscribers.act(world);
         self.registers.act(world);
+        if let Some(commands) = &mut self.commands {
+            commands.act(world);
+        }
         if let Some(devices) = &mut self.devices {
             devices.act(world);
         }
@@ -122,6 +129,9 @@ impl Load {
         for step in 0..steps {
             if step.is_multiple_of(SECOND / 4) {
                 self.subscribers.gather(world);
+                if let Some(commands) = &mut self.commands {
+                    commands.gather(world);
+                }
             }
             self.listen(world);
         }
@@ -151,6 +161,9 @@ impl Load {
         self.publishers.receive(now, &mut self.numbers);
         self.subscribers.receive(now);
         self.registers.receive(now);
+        if let Some(commands) = &mut self.commands {
+            commands.receive(now);
+        }
         if let Some(devices) = &mut self.devices {
             devices.receive(world);
         }

@@ -7,6 +7,7 @@ mod exchanges;
 mod exclusive;
 mod groups;
 mod hostile;
+mod inbound;
 mod logs;
 mod merges;
 mod mixed;

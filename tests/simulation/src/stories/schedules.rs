@@ -85,6 +85,15 @@ fn will_in_flight_may_be_lost_with_its_only_disk() {
     replay(2_021_081, 2, &[Workload::Log, Workload::Wills], &faults);
 }
 
+/// Both sides took turns on the remote's session, and each side's commands reached the other's valves after the merge.
+#[test]
+#[ignore = "slow"]
+fn valves_end_on_newest_command_after_partition() {
+    for seed in 0..4 {
+        replay(seed, 2, &[Workload::Commands], &[(Fault::Split, 0, 900..2900)]);
+    }
+}
+
 /// The only node with some records gave no answer while it was reconciling, and the group gave the records up.
 #[test]
 #[ignore = "slow"]

@@ -111,7 +111,7 @@ impl World {
             observers,
             story: Vec::new(),
         };
-        if world.has(Workload::Bridge) {
+        if world.has_bridge() {
             world.remote.boot(|| Ok((software::start_remote(), Parts::default()))).unwrap();
         }
         for at in world.all() {
@@ -123,6 +123,10 @@ impl World {
 
     pub(crate) fn has(&self, workload: Workload) -> bool {
         self.workloads.contains(&workload)
+    }
+
+    pub(crate) fn has_bridge(&self) -> bool {
+        self.has(Workload::Bridge) || self.has(Workload::Commands)
     }
 
     pub(crate) const fn all(&self) -> Range<usize> {

@@ -39,6 +39,9 @@ pub(crate) const RULED: &str = "ruled";
 /// Log of all numbered messages.
 pub(crate) const LOG: &str = "history";
 
+/// Names and MQTT versions of the inbound bridges. In a partition, they take turns on the session at different rates.
+pub(crate) const INBOUND: [(&str, &str); 2] = [("down3", "3.1.1"), ("down5", "5.0")];
+
 /// Configuration of one node.
 pub(crate) struct Configuration<'w> {
     pub(crate) node: cluster::ClusterOptions,
@@ -155,11 +158,23 @@ fn without_listeners() -> Options {
 impl Parts {
     fn start(bridging: &Bridging, workloads: &Workloads, dialer: Dialer, max_messages: Option<usize>) -> Self {
         let mut parts = Self::default();
+        let mut definitions = Vec::new();
         if workloads.contains(&Workload::Bridge) {
             let uplink = json!({"address": "mqtt://remote", "client_id": "site", "out": [{"topic": NUMBERED}], "max_messages": max_messages});
+            definitions.push(("uplink", uplink));
+        }
+        if workloads.contains(&Workload::Commands) {
+            definitions.extend(INBOUND.map(|(name, version)| {
+                let inward = json!([{"topic": format!("cmd/{name}/#")}]);
+                (name, json!({"address": "mqtt://remote", "client_id": name, "version": version, "in": inward}))
+            }));
+        }
+        if !definitions.is_empty() {
             let bridges =
                 parts.bridges.insert(Bridges::with_dialer(bridging, dialer, primer::internal::system::random()));
-            bridges.define("uplink", Some(&serde_json::from_value(uplink).unwrap())).unwrap();
+            for (name, definition) in definitions {
+                bridges.define(name, Some(&serde_json::from_value(definition).unwrap())).unwrap();
+            }
             bridges.run();
         }
         if workloads.contains(&Workload::Devices) {

@@ -102,6 +102,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
             .or_else(|| of_disk(&hub.plane))
             .into_iter()
             .chain(of_certificates(&hub.plane, &hub.diagnostics))
+            .chain(of_certificate_addresses(hub))
             .chain(of_rules(&rule_problems).unwrap_or_default()),
     );
     all.extend(hub.plane.node.cluster().and_then(of_placement));
@@ -246,6 +247,14 @@ fn of_certificates(plane: &Plane, diagnostics: &Diagnostics) -> Vec<Finding> {
     }
     alarms.extend(diagnostics.client_certificates.lock().alarms(plane.clock.unix_ms(), CAUSES_MAX));
     alarms
+}
+
+fn of_certificate_addresses(hub: &Hub) -> Vec<Finding> {
+    // Listeners usually share one certificate, which needs only one alarm.
+    let problems = hub.certificate_renewal.problems.lock();
+    let distinct: BTreeMap<_, _> = problems.values().map(|problem| (&problem.message, problem.hint.clone())).collect();
+    let alarms = distinct.into_iter();
+    alarms.map(|(text, hint)| Finding::new(Warning, "certificate", text, hint.unwrap_or_default())).collect()
 }
 
 fn of_rules(problems: &Value) -> Option<Vec<Finding>> {

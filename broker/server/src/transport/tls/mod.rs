@@ -10,9 +10,10 @@ mod stamps;
 mod stream;
 mod version1;
 
-use std::{io, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 use parking_lot::{Mutex, RwLock};
+use primer_diagnostic::Diagnostic;
 use rustls::{
     RootCertStore, ServerConfig, SupportedProtocolVersion,
     crypto::{CryptoProvider, ring},
@@ -27,9 +28,13 @@ pub use self::stream::TlsStream;
 use self::{fragments::RecordingStream, stamps::Watch, version1::AlsoVersion1};
 use super::{
     certificates::{Material, TlsError, files},
+    server_names::ServerNames,
     subject::ClientName,
 };
-use crate::{access::Credential, diagnostics::expiry::Expiry, limits::TLS_UNSENT_BYTES_MAX, options::TlsOptions};
+use crate::{
+    access::Credential, certificate_renewal::Renewal, diagnostics::expiry::Expiry, limits::TLS_UNSENT_BYTES_MAX,
+    options::TlsOptions,
+};
 
 /// ALPN name for MQTT directly after the handshake.
 pub const ALPN_MQTT: &str = "mqtt";
@@ -59,6 +64,7 @@ struct Serving {
     /// Configuration without ALPN, so that clients that offer only other protocols are not refused.
     without_alpn: Arc<ServerConfig>,
     verifier: Arc<dyn ClientCertVerifier>,
+    names: Arc<ServerNames>,
     expires_at_s: i64,
     expiries: Vec<Expiry>,
     digest: u64,
@@ -111,6 +117,14 @@ impl Tls {
     #[must_use]
     pub fn expires_at_s(&self) -> i64 {
         self.0.serving.read().expires_at_s
+    }
+
+    /// Passes the default certificate to `check`, and serves the replacement that it returns. Returns its problem.
+    pub(crate) fn renew(&self, check: impl FnOnce(&Path, &[u8]) -> Renewal) -> Option<Diagnostic> {
+        let names = Arc::clone(&self.0.serving.read().names);
+        let Renewal { certificate, problem } = check(&self.0.options.certificates, names.default_certificate()?);
+        names.set_renewed(certificate);
+        problem
     }
 
     pub(crate) fn expiries(&self) -> Vec<Expiry> {
@@ -167,7 +181,7 @@ impl Serving {
         let Material { names, authorities, revoked, expires_at_s, expiries, digest } =
             Material::read(options, provider)?;
         let versions: &[&SupportedProtocolVersion] = if options.only_tls13 { &[&TLS13] } else { &[&TLS13, &TLS12] };
-        let unusable = |path: &std::path::Path, why: String| TlsError::Damaged {
+        let unusable = |path: &Path, why: String| TlsError::Damaged {
             path: path.to_owned(),
             what: "TLS configuration".to_owned(),
             why,
@@ -197,13 +211,15 @@ impl Serving {
             }
         };
         let builder = builder.with_client_cert_verifier(Arc::clone(&verifier));
-        let without_alpn = builder.with_cert_resolver(Arc::new(names));
+        let names = Arc::new(names);
+        let without_alpn = builder.with_cert_resolver(Arc::<ServerNames>::clone(&names));
         let mut config = without_alpn.clone();
         config.alpn_protocols = vec![alpn.as_bytes().to_vec()];
         Ok(Self {
             config: Arc::new(config),
             without_alpn: Arc::new(without_alpn),
             verifier,
+            names,
             expires_at_s,
             expiries,
             digest,

@@ -1,0 +1,311 @@
+//! The order of the messages that a cluster receives over a bridge (docs/design/bridges.md#incoming-order).
+//!
+//! This module stamps the messages, and finds the topics on which a subscriber may have been left with an old one.
+//! `cluster::inbound_corrections` resends the newest message on those topics.
+//!
+//! Around a failure, each node keeps its newest message for each topic in a shared table:
+//!
+//! ```text
+//! key    BRIDGE#TOPIC#NODE
+//! value  connection_cluster_ms (8) | number (8) | content, unless the message is too large
+//! content  QoS (1) | expires_cluster_ms (8) | length of the properties (4) | properties | payload
+//! ```
+//!
+//! Numbers are little-endian.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use primer::{Node, Table, internal::frontend::SubscriberKey};
+use primer_core::{
+    message::{Message, NEVER_MS, Parts},
+    properties::{Properties, put_clean},
+};
+
+use crate::limits::{INBOUND_CONTENT_BYTES_MAX, INBOUND_DRIFT_MS, INBOUND_SENT_MAX};
+
+/// User property with the position of a message among those from the same bridge. Values sort as strings.
+pub(crate) const ORDER: &str = "primer-order";
+
+/// User property of a message that reached a node after the cluster had received a newer one on its topic.
+const STALE: &str = "primer-stale";
+
+/// User property of the newest message on a topic, when it is sent again after stale ones.
+const RESENT: &str = "primer-resent";
+
+/// Publisher of the messages that bridges receive. Only their stamps are trusted to define a topic's newest message.
+pub(crate) const INLET: SubscriberKey = SubscriberKey(u64::MAX - 1);
+
+/// Backups omit the tables whose names start with `$cluster-`.
+const TABLE: &str = "$cluster-inbound";
+
+/// Position of a message in the remote's stream. A remote serves one connection of a session at a time, so this is the
+/// order in which it sent the messages, even if a suspended node reads them much later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    /// Time at which the connection was opened.
+    connection_cluster_ms: u64,
+    /// Number of the message on that connection.
+    number: u64,
+}
+
+impl Position {
+    /// Parses the start of a row. Returns the rest of the row as well.
+    fn read(row: &[u8]) -> Option<(Self, &[u8])> {
+        let (connection, rest) = row.split_first_chunk()?;
+        let (number, rest) = rest.split_first_chunk()?;
+        Some((
+            Self { connection_cluster_ms: u64::from_le_bytes(*connection), number: u64::from_le_bytes(*number) },
+            rest,
+        ))
+    }
+}
+
+/// Source of the stamps for one connection of a bridge.
+#[derive(Debug)]
+pub(crate) struct Stamper {
+    bridge: String,
+    /// Monotonic time at which the connection was opened.
+    opened_ms: u64,
+    last: Position,
+}
+
+impl Stamper {
+    pub(crate) fn new(node: &Node, bridge: &str) -> Self {
+        // Cluster time can lag after a restart, and a new connection must still sort after all known ones.
+        let rows = table(node).map(|table| table.entries(&format!("{bridge}#"))).unwrap_or_default();
+        let known = rows.iter().filter_map(|(_, row)| Position::read(row));
+        let after_known = known.map(|(position, _)| position.connection_cluster_ms.saturating_add(1));
+        let connection_cluster_ms = after_known.fold(node.backend().clock().cluster_time().as_ms(), u64::max);
+        let opened_ms = node.backend().clock().now_ms();
+        Self { bridge: bridge.to_owned(), opened_ms, last: Position { connection_cluster_ms, number: 0 } }
+    }
+
+    /// Returns the value of [`ORDER`] for the next message.
+    pub(crate) fn stamp(&mut self, node: &Node) -> String {
+        // A node that connected before it learned the cluster time must not stamp all later messages as old ones.
+        let opened_cluster_ms = self.opened_ms.saturating_add(cluster_offset_ms(node));
+        if opened_cluster_ms > self.last.connection_cluster_ms.saturating_add(INBOUND_DRIFT_MS) {
+            self.last.connection_cluster_ms = opened_cluster_ms;
+        }
+        self.last.number += 1;
+        format!("{:014}-{:012}-{}", self.last.connection_cluster_ms, self.last.number, self.bridge)
+    }
+}
+
+/// The messages on one topic from one bridge, identified by the prefix of their rows.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Stream(String);
+
+impl Stream {
+    /// Returns the stream and the position of a stamped message.
+    fn of(topic: &str, properties: &[u8]) -> Option<(Self, Position)> {
+        let (connection, rest) = Properties::of(properties).user(ORDER)?.split_once('-')?;
+        let (number, bridge) = rest.split_once('-')?;
+        let position = Position { connection_cluster_ms: connection.parse().ok()?, number: number.parse().ok()? };
+        Some((Self(format!("{bridge}#{topic}#")), position))
+    }
+
+    pub(crate) fn bridge_and_topic(&self) -> (&str, &str) {
+        self.0.trim_end_matches('#').split_once('#').unwrap_or_default()
+    }
+
+    /// Returns the newest message that any node is known to have received.
+    pub(crate) fn newest(&self, node: &Node) -> Option<Newest> {
+        let rows = table(node)?.entries(&self.0).into_iter();
+        let rows = rows.filter_map(|(_, row)| Some(Newest { position: Position::read(&row)?.0, row }));
+        rows.max_by_key(|newest| newest.position)
+    }
+
+    fn own_key(&self, node: &Node) -> Option<String> {
+        Some(format!("{}{}", self.0, node.cluster()?.node()))
+    }
+}
+
+/// The row of a stream's newest message.
+#[derive(Debug)]
+pub(crate) struct Newest {
+    pub(crate) position: Position,
+    row: Vec<u8>,
+}
+
+impl Newest {
+    /// Returns the message, marked as [`RESENT`], and its QoS. Returns `None` if it was too large to keep.
+    pub(crate) fn to_resend(&self, node: &Node, topic: &str) -> Option<(Message, u8)> {
+        let (qos, rest) = Position::read(&self.row)?.1.split_first()?;
+        let (expires, rest) = rest.split_first_chunk()?;
+        let (len, rest) = rest.split_first_chunk()?;
+        let (properties, payload) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+        let expires_at_ms = match u64::from_le_bytes(*expires) {
+            NEVER_MS => NEVER_MS,
+            expires_cluster_ms => expires_cluster_ms.saturating_sub(cluster_offset_ms(node)),
+        };
+        Some((with_flag(&Parts { topic, properties, payload, expires_at_ms }, RESENT), *qos))
+    }
+}
+
+/// A stream whose newest message has to be resent.
+#[derive(Debug, Clone)]
+pub(crate) struct Correction {
+    /// Client IDs of the sessions that need the message, or `None` if any subscriber may need it.
+    pub(crate) sessions: Option<BTreeSet<Arc<str>>>,
+    /// Time of the last stale message, or of the last change of `newest`.
+    pub(crate) active_ms: u64,
+    /// Position of the newest message at the last check.
+    pub(crate) newest: Position,
+}
+
+/// Corrections that this node has to make.
+#[derive(Debug, Default)]
+pub(crate) struct InboundOrder(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    corrections: BTreeMap<Stream, Correction>,
+    /// Connection of the last message that each persistent session was sent from here.
+    sent: BTreeMap<(Stream, Arc<str>), u64>,
+    last_stale_ms: Option<u64>,
+}
+
+impl InboundOrder {
+    /// Records a message that a bridge of this node has received, before it goes to its destinations.
+    pub(crate) fn handle_received(&self, node: &Node, message: &Parts<'_>, qos: u8) {
+        let Some((stream, position)) = Stream::of(message.topic, message.properties) else { return };
+        let newest = stream.newest(node);
+        // An existing row must stay current, because another node may still resend it.
+        if newest.is_none() && !is_disrupted(node) {
+            return;
+        }
+        if let Some(newest) = newest.filter(|newest| newest.position > position) {
+            return self.schedule(node, stream, newest.position);
+        }
+        let Some(key) = stream.own_key(node) else { return };
+        let mut row = [position.connection_cluster_ms.to_le_bytes(), position.number.to_le_bytes()].concat();
+        let header_len = row.len();
+        if message.properties.len() + message.payload.len() <= INBOUND_CONTENT_BYTES_MAX {
+            row.push(qos);
+            row.extend(message.expires_at_ms.saturating_add(cluster_offset_ms(node)).to_le_bytes());
+            row.extend((message.properties.len() as u32).to_le_bytes());
+            row.extend_from_slice(message.properties);
+            row.extend_from_slice(message.payload);
+        }
+        let table = node.shared_table(TABLE);
+        // The receipt is not needed: the row is submitted before the message, so it is durable no later.
+        if let Err(error) = table.set(&key, Some(&row)).or_else(|_| table.set(&key, Some(&row[..header_len]))) {
+            tracing::debug!(topic = message.topic, %error, "failed to record newest incoming message");
+        }
+    }
+
+    /// Checks a message from another node. If it is stale, schedules a correction and returns a marked copy.
+    pub(crate) fn handle_arrival(&self, node: &Node, message: &Message) -> Option<Message> {
+        let (stream, position) = Stream::of(message.topic(), message.properties())?;
+        let newest = stream.newest(node)?.position;
+        let properties = Properties::of(message.properties());
+        // The messages of one connection stay in order, although their row can overtake them. A resent message may come
+        // from a different node, and so can be overtaken by any later one.
+        let is_stale = position.connection_cluster_ms < newest.connection_cluster_ms
+            || position < newest && properties.user(RESENT).is_some();
+        if !is_stale {
+            return None;
+        }
+        self.schedule(node, stream, newest);
+        Some(if properties.user(STALE).is_some() { message.clone() } else { with_flag(&message.parts(), STALE) })
+    }
+
+    /// Records a message that was sent to a persistent session. Its client may have come from the other side of a
+    /// partition, where it received newer ones.
+    pub(crate) fn handle_sent(&self, node: &Node, client_id: &Arc<str>, topic: &str, properties: &[u8]) {
+        let Some((stream, position)) = Stream::of(topic, properties).filter(|_| is_disrupted(node)) else { return };
+        let key = (stream, Arc::clone(client_id));
+        let sent = &mut self.0.lock().sent;
+        if sent.len() < INBOUND_SENT_MAX || sent.contains_key(&key) {
+            sent.insert(key, position.connection_cluster_ms);
+        }
+    }
+
+    /// Schedules a correction for all subscribers of a stream.
+    pub(crate) fn schedule(&self, node: &Node, stream: Stream, newest: Position) {
+        let now_ms = node.backend().clock().now_ms();
+        let mut state = self.0.lock();
+        state.last_stale_ms = Some(now_ms);
+        state.corrections.insert(stream, Correction { sessions: None, active_ms: now_ms, newest });
+    }
+
+    /// Schedules corrections for the sessions whose last message is from an earlier connection than the newest.
+    pub(crate) fn check_sessions(&self, node: &Node, now_ms: u64) {
+        let streams: BTreeSet<Stream> = self.0.lock().sent.keys().map(|(stream, _)| stream.clone()).collect();
+        for stream in streams {
+            let Some(Newest { position: newest, .. }) = stream.newest(node) else { continue };
+            let State { corrections, sent, .. } = &mut *self.0.lock();
+            let of_stream =
+                sent.range((stream.clone(), Arc::from(""))..).take_while(|((other, _), _)| *other == stream);
+            let behind = of_stream.filter(|(_, connection)| **connection < newest.connection_cluster_ms);
+            for key in behind.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+                sent.remove(&key);
+                let empty = Correction { sessions: Some(BTreeSet::new()), active_ms: now_ms, newest };
+                if let Some(sessions) = &mut corrections.entry(key.0).or_insert(empty).sessions {
+                    sessions.insert(key.1);
+                }
+            }
+        }
+    }
+
+    /// Removes and returns up to `count_max` corrections that have been inactive since `before_ms`.
+    pub(crate) fn take_due(&self, before_ms: u64, count_max: usize) -> Vec<(Stream, Correction)> {
+        let corrections = &mut self.0.lock().corrections;
+        corrections.extract_if(.., |_, correction| correction.active_ms <= before_ms).take(count_max).collect()
+    }
+
+    /// Puts a correction back. One that was scheduled in the meantime is for all subscribers, and takes precedence.
+    pub(crate) fn postpone(&self, stream: Stream, correction: Correction) {
+        self.0.lock().corrections.entry(stream).or_insert(correction);
+    }
+
+    /// Forgets all streams, on all nodes, unless a stale message has arrived after `before_ms`.
+    pub(crate) fn clear(&self, node: &Node, before_ms: u64) {
+        let mut state = self.0.lock();
+        if state.last_stale_ms.is_some_and(|stale_ms| stale_ms > before_ms) {
+            return;
+        }
+        *state = State::default();
+        drop(state);
+        let Some(table) = table(node) else { return };
+        for (key, _) in table.entries("") {
+            // Removing an existing key cannot fail, and nothing waits for the write.
+            let _ = table.set(&key, None);
+        }
+    }
+}
+
+/// Returns true while a member is unreachable, and for a minute afterward.
+pub(crate) fn is_disrupted(node: &Node) -> bool {
+    node.cluster().is_some_and(|cluster| !cluster.is_whole())
+}
+
+/// Returns the streams on which more than one node has received messages during the current disruption.
+pub(crate) fn split_streams(node: &Node) -> Vec<Stream> {
+    let rows = table(node).map(|table| table.entries("")).unwrap_or_default();
+    let streams: Vec<&str> = rows.iter().map(|(key, _)| key.trim_end_matches(|last| last != '#')).collect();
+    let split = streams.chunk_by(|a, b| a == b).filter(|same| same.len() > 1);
+    split.map(|same| Stream(same[0].to_owned())).collect()
+}
+
+/// Returns the table if it exists. This also shares a table that was loaded from disk with the other nodes.
+pub(crate) fn table(node: &Node) -> Option<Table> {
+    node.backend().find_shared_table(TABLE)
+}
+
+/// Returns the difference between cluster time and this node's monotonic time.
+fn cluster_offset_ms(node: &Node) -> u64 {
+    let clock = node.backend().clock();
+    clock.cluster_time().as_ms().saturating_sub(clock.now_ms())
+}
+
+fn with_flag(parts: &Parts<'_>, name: &str) -> Message {
+    let mut properties = parts.properties.to_vec();
+    put_clean(&mut properties, name, "true");
+    Message::new(&Parts { properties: &properties, ..*parts })
+}

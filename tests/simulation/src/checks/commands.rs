@@ -1,0 +1,45 @@
+//! A valve ends on the newest command that it received from a remote, and can recognize the commands that arrive late.
+//! A valve with a persistent session receives every command.
+
+use std::collections::BTreeSet;
+
+use super::{Evidence, Verdict};
+use crate::{
+    exemptions::Reason,
+    load::commands::{Kind, Received},
+};
+
+pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
+    let Some(commands) = &evidence.load.commands else { return Ok(()) };
+    let is_ordered = !evidence.exemptions.has(Reason::StampedWithWrongTime);
+    for valve in &commands.valves {
+        for (topic, received) in &valve.received {
+            let numbers: Vec<u16> = received.iter().map(|command| command.number).collect();
+            if is_ordered && numbers.last() != numbers.iter().max() {
+                return Err(format!("{} ends on an old command on {topic}: {received:?}", valve.name));
+            }
+        }
+    }
+    if evidence.exemptions.has(Reason::DiskLost) {
+        return Ok(());
+    }
+    for valve in commands.valves.iter().filter(|valve| valve.kind != Kind::Clean && !valve.has_lost_session) {
+        let numbers: BTreeSet<u16> = valve.received.values().flatten().map(|command| command.number).collect();
+        if let Some((number, topic)) = commands.sent.iter().find(|(number, _)| !numbers.contains(number)) {
+            return Err(format!("{} did not receive command {number} on {topic}", valve.name));
+        }
+        for (topic, received) in &valve.received {
+            if is_ordered && !ends_on_newest_by_order(received) {
+                return Err(format!("{} cannot recognize the late commands on {topic}: {received:?}", valve.name));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if a consumer that skips messages with a lower `primer-order` also ends on the newest command. Queue
+/// workers, rules and log readers rely on this, because nothing is resent to them.
+fn ends_on_newest_by_order(received: &[Received]) -> bool {
+    let by_order = received.iter().max_by_key(|command| &command.order);
+    by_order.map(|command| command.number) == received.iter().map(|command| command.number).max()
+}
