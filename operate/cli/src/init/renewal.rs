@@ -4,9 +4,9 @@ use std::{
     collections::BTreeMap,
     net::{Ipv4Addr, UdpSocket},
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
+use parking_lot::Mutex;
 use primer::Node;
 use primer_broker::{CertificateRenewer, Renewal};
 use primer_config::mosquitto::Service;
@@ -82,7 +82,7 @@ impl Renewer {
         original: &X509Certificate<'_>,
         added: &[String],
     ) -> Result<Option<Vec<u8>>, rcgen::Error> {
-        let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut issued = self.issued.lock();
         let is_current = |last: &&Issued| last.original == der && added.iter().all(|host| last.hosts.contains(host));
         if let Some(last) = issued.get(path).filter(is_current) {
             return Ok(Some(last.certificate.clone()));
