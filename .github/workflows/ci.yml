@@ -15,16 +15,15 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests mount file systems on loop devices, and make network namespaces. Tests of `kill -9` need an init that
       # reaps orphans.
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v4
-      # Debian 12 has Node 18, and the tests of the dashboard need 20.
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - name: Test
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -39,6 +38,6 @@ jobs:
       - uses: actions/checkout@v4
       - name: Test
         run: |
-          rustup default 1.95
+          rustup default 1.100
           ulimit -n 4096
           cargo test --locked --no-fail-fast

@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       # The oldest Debian that is looked after: a program that is built with its glibc runs on later ones.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Buildah mounts the layers of an image.
       options: --privileged
     env:

@@ -237,5 +237,6 @@ pub(crate) fn listener_keys(transport: Transport, name: &str) -> impl Iterator<I
 /// Returns the listener to which a key belongs.
 fn listener_of(name: &str) -> Option<(Transport, &str)> {
     let mut parts = name.strip_prefix("listeners.")?.split('.');
-    Some((Transport::named(parts.next()?)?, parts.next()?)).filter(|_| schema::find(name).is_some())
+    schema::find(name)?;
+    Some((Transport::named(parts.next()?)?, parts.next()?))
 }

@@ -138,7 +138,6 @@ fn bound(engine: &mut Engine, limits: &Limits) {
         .set_max_variables(limits.variables);
 }
 
-#[expect(deprecated, reason = "Rhai marks what may change so; there is no other way to these hooks")]
 fn hook(engine: &mut Engine) {
     engine.on_progress(meter::on_progress);
     engine.on_print(meter::on_print);
@@ -162,9 +161,9 @@ fn on_read(
     context: &EvalContext<'_, '_, '_, '_, '_, '_>,
 ) -> Result<(bool, bool), Box<EvalAltResult>> {
     let scope = context.scope();
-    let variable = match index.checked_sub(1) {
-        Some(index) => scope.iter_raw().nth(index),
-        None => scope.iter_raw().find(|(known, ..)| *known == name),
+    let variable = match index {
+        0 => scope.iter_raw().filter(|(known, ..)| *known == name).last(),
+        _ => scope.len().checked_sub(index).and_then(|position| scope.iter_raw().nth(position)),
     };
     let variable = variable.map(|(_, _, value)| value);
     let is_variable = index > 0 || variable.is_some();

@@ -258,8 +258,8 @@ fn verdict(function: &Function, scope: &Scope<'_>, value: Dynamic) -> Result<(Ve
         // In Rhai the last statement has a value even with a semicolon, as in `state.incr("n");`.
         Verdict::Ok
     };
-    // `iter_raw` starts with the last variable, so variables created by the function come before the parameter.
-    let parameter = scope.iter_raw().nth(scope.len() - 1 - function.captured.len());
+    // Found by position, because the function may have shadowed the parameter's name.
+    let parameter = scope.iter_raw().nth(function.captured.len());
     let changed = parameter.and_then(|(_, _, value)| value.read_lock::<Msg>().map(|message| message.clone()));
     match changed {
         Some(message) => Ok((verdict, message)),

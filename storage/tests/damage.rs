@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use primer_storage::{Change, Destinations, Draft, OpenError, QueueId, Store, Ticket, offline::Reading};
+use redb::BackendError;
 
 use crate::sim::{
     Folder, Random, SimDisk,
@@ -345,19 +346,19 @@ fn assert_left_alone(format: u8) {
 struct Dynamic(Box<dyn redb::StorageBackend>);
 
 impl redb::StorageBackend for Dynamic {
-    fn len(&self) -> std::io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> std::io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.read(offset, out)
     }
-    fn set_len(&self, len: u64) -> std::io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.set_len(len)
     }
-    fn sync_data(&self) -> std::io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.0.sync_data()
     }
-    fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.0.write(offset, data)
     }
 }

@@ -27,6 +27,13 @@ struct Artifact {
     filenames: Vec<PathBuf>,
 }
 
+impl Artifact {
+    /// Returns the file that describes a library's interface, or `None` for a binary.
+    fn metadata(&self) -> Option<&Path> {
+        self.filenames.iter().map(PathBuf::as_path).find(|file| file.extension().is_some_and(|end| end == "rmeta"))
+    }
+}
+
 #[derive(Deserialize)]
 struct Target {
     name: String,
@@ -68,28 +75,30 @@ fn list(workspace: &Workspace) -> Result<String> {
 
 /// Runs rustdoc, and returns the folder of the pages.
 fn document(workspace: &Workspace) -> Result<PathBuf> {
-    let library = build_library(workspace)?;
+    let artifacts = build_library(workspace)?;
+    let mut own = artifacts.iter().filter(|artifact| artifact.target.name == "primer");
+    let library = own.find_map(Artifact::metadata).context("cargo did not build the library")?;
     let folder = workspace.target_directory()?.join("api");
     fs::create_dir_all(&folder)?;
     fs::write(folder.join("lib.rs"), "#[doc(inline)]\npub use library::*;\n")?;
     let mut rustdoc = Command::new("rustdoc");
     rustdoc.args(["--edition=2024", "--crate-name=api", "--out-dir=doc", "lib.rs"]).current_dir(&folder);
     rustdoc.arg(format!("--extern=library={}", library.display()));
-    rustdoc.arg("-L").arg(library.parent().unwrap_or(Path::new(".")));
+    // Cargo builds each crate in a directory of its own.
+    for directory in artifacts.iter().filter_map(|artifact| artifact.filenames.first()?.parent()) {
+        rustdoc.arg(format!("-Ldependency={}", directory.display()));
+    }
     build::run(&mut rustdoc)?;
     Ok(folder.join("doc/api"))
 }
 
-/// Builds the library as `cargo test` does, which is with all features, and returns its file.
-fn build_library(workspace: &Workspace) -> Result<PathBuf> {
+/// Builds the library as `cargo test` does, which is with all features, and returns all built crates.
+fn build_library(workspace: &Workspace) -> Result<Vec<Artifact>> {
     let mut cargo = workspace.cargo(&["test", "--workspace", "--test=node", "--no-run", "--message-format=json"]);
     let output = cargo.stderr(Stdio::inherit()).output().context("cargo does not start")?;
     ensure!(output.status.success(), "the crate does not build: run `cargo test`");
     let lines = String::from_utf8(output.stdout).context("cargo writes text")?;
-    let artifacts = lines.lines().filter_map(|line| serde_json::from_str::<Artifact>(line).ok());
-    let mut files =
-        artifacts.filter(|artifact| artifact.target.name == "primer").flat_map(|artifact| artifact.filenames);
-    files.find(|file| file.extension().is_some_and(|end| end == "rlib")).context("cargo has not built the library")
+    Ok(lines.lines().filter_map(|line| serde_json::from_str(line).ok()).collect())
 }
 
 /// Type, trait, function or constant, as its page shows it.

@@ -173,7 +173,7 @@ fn request(
         (HOST, Some(host)),
         (CONTENT_TYPE, Some(content_type)),
         (AUTHORIZATION, login.as_deref()),
-        (HeaderName::from_static("primer-topic"), Some(topic).filter(|_| definition.body == Body::Payload)),
+        (HeaderName::from_static("primer-topic"), (definition.body == Body::Payload).then_some(topic)),
     ];
     let given = definition.headers.iter().filter_map(|(name, value)| Some((name.parse().ok()?, Some(value.as_str()))));
     for (name, value) in own.into_iter().chain(given) {

@@ -95,7 +95,6 @@ async fn websocket_carries_bytes_however_they_are_cut() {
         use futures_util::{SinkExt, StreamExt};
         let (stream, _) = listener.accept().await.unwrap();
         let mut asked = None;
-        #[expect(clippy::result_large_err, reason = "the signature is the library's")]
         let check = |request: &Request, mut response: Response| -> Result<Response, ErrorResponse> {
             let protocol = request.headers().get("Sec-WebSocket-Protocol").cloned();
             asked = Some((request.uri().to_string(), protocol.clone()));

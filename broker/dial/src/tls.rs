@@ -10,7 +10,7 @@ use primer_diagnostic::{Context, Diagnostic};
 use rustls::{
     ClientConfig, InconsistentKeys, RootCertStore,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier},
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
     version::{TLS12, TLS13},
@@ -121,9 +121,15 @@ fn certified_key(
     Ok(CertifiedKey::new(chain, key))
 }
 
+/// Returns the cryptography that all of the broker's TLS connections use.
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc-rs would add a large C build")]
+pub fn default_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Returns the ciphers of `--ciphers`. Those of TLS 1.3 are always included, as with OpenSSL.
 fn provider(ciphers: Option<&str>) -> Result<CryptoProvider, Diagnostic> {
-    let mut provider = ring::default_provider();
+    let mut provider = default_provider();
     let Some(list) = ciphers else { return Ok(provider) };
     let mut wanted = Vec::new();
     for name in list.split([':', ',']).filter(|name| !name.is_empty()) {

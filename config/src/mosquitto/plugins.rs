@@ -92,7 +92,7 @@ impl Plugin<'_> {
 
     /// Returns the line of the plugin if it stores messages.
     pub(super) fn storing(&self) -> Option<&Line> {
-        Some(self.line).filter(|_| self.library() == "mosquitto_persist_sqlite")
+        (self.library() == "mosquitto_persist_sqlite").then_some(self.line)
     }
 
     /// Returns the name under which `plugin_use` finds the plugin.

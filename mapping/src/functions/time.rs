@@ -1,7 +1,7 @@
 //! Script functions for times, in milliseconds since 1970, and for durations, in milliseconds.
 
 use jiff::{
-    Timestamp, Zoned,
+    Timestamp, ZonedDateTime,
     fmt::strtime,
     tz::{Offset, TimeZone},
 };
@@ -24,10 +24,10 @@ fn zone_of(ctx: &NativeCallContext, zone: &str) -> Outcome<TimeZone> {
     found.ok_or_else(|| failed(ctx, format!("unknown time zone {zone:?}: {allowed}")))
 }
 
-fn in_zone(ctx: &NativeCallContext, time_ms: INT, zone: &str) -> Outcome<Zoned> {
+fn in_zone(ctx: &NativeCallContext, time_ms: INT, zone: &str) -> Outcome<ZonedDateTime> {
     let time = Timestamp::from_millisecond(time_ms)
         .map_err(|_| failed(ctx, format!("timestamp {time_ms} ms is out of range (years -9999 to 9999)")))?;
-    Ok(time.to_zoned(zone_of(ctx, zone)?))
+    Ok(time.to_zoned_datetime(zone_of(ctx, zone)?))
 }
 
 fn offset_of(text: &str) -> Option<Offset> {
@@ -42,7 +42,7 @@ fn offset_of(text: &str) -> Option<Offset> {
     valid.then(|| Offset::from_seconds(sign * (i32::from(hours) * 3600 + i32::from(minutes) * 60)).ok()).flatten()
 }
 
-fn formatted(ctx: &NativeCallContext, format: &str, time: &Zoned) -> Outcome<String> {
+fn formatted(ctx: &NativeCallContext, format: &str, time: &ZonedDateTime) -> Outcome<String> {
     check_format(ctx, format)?;
     strtime::format(format, time).map_err(|error| failed(ctx, format!("invalid time format {format:?}: {error}")))
 }
@@ -68,7 +68,7 @@ fn parsed(text: &str, format: &str, usual: TimeZone) -> Result<INT, jiff::Error>
     }
     let zone = time.iana_time_zone().map_or(Ok(usual), TimeZone::get)?;
     let time = time.to_datetime().or_else(|_| time.to_date().map(Into::into))?;
-    Ok(time.to_zoned(zone)?.timestamp().as_millisecond())
+    Ok(time.to_zoned_datetime(zone)?.timestamp().as_millisecond())
 }
 
 #[export_module]

@@ -343,10 +343,16 @@ impl Runner {
                 let own = place.clone();
                 let rule = queued::run(Arc::clone(shared), Arc::clone(&instance), consumer, stopped);
                 let task = async move {
+                    let feed = async {
+                        match own.feed {
+                            Some(feed) => feed.run(&node, &own.queue).await,
+                            None => std::future::pending().await,
+                        }
+                    };
                     tokio::select! {
                         biased;
                         () = rule => {}
-                        Some(never) = async { Some(own.feed?.run(&node, &own.queue).await) } => match never {},
+                        never = feed => match never {},
                     }
                 };
                 // Error level keeps the span enabled at every log level.

@@ -226,7 +226,6 @@ fn same(one: &Dynamic, other: &Dynamic) -> Result<bool, ValueError> {
     Ok(values::to_cbor(one)? == values::to_cbor(other)?)
 }
 
-#[expect(clippy::cast_possible_wrap, reason = "milliseconds and counts are far below 2^63")]
 pub(super) fn int(value: u64) -> INT {
     value as INT
 }
@@ -384,7 +383,6 @@ mod state_functions {
     /// Counts an event, and returns the average number of events per second in the window.
     #[rhai_fn(return_raw, pure)]
     pub fn rate(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, window: &str) -> Outcome<FLOAT> {
-        #[expect(clippy::cast_precision_loss, reason = "a length of time is far below 2^53 milliseconds")]
         let seconds = within(&ctx, key, |_, _| length_ms(window))? as FLOAT / 1000.0;
         Ok(take(&ctx, key, &Dynamic::ONE, &window.into())?.sum() / seconds)
     }
@@ -404,7 +402,6 @@ mod state_functions {
             }
             super::set(state, published, &kept_under, &value.into())?;
             Ok(last.filter(|(time, _)| *time < published).map_or(Dynamic::UNIT, |(time, last)| {
-                #[expect(clippy::cast_precision_loss, reason = "times are far below 2^53 milliseconds")]
                 let seconds = (published - time) as FLOAT / 1000.0;
                 Dynamic::from_float((value - as_float(&last).unwrap_or(value)) / seconds)
             }))

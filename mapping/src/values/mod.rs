@@ -94,7 +94,6 @@ pub(crate) fn as_float(value: &Dynamic) -> Option<FLOAT> {
         return Some(float);
     }
     if let Ok(int) = value.as_int() {
-        #[expect(clippy::cast_precision_loss, reason = "that is what calculating as f64 means")]
         return Some(int as FLOAT);
     }
     value.read_lock::<Number>().map(|number| number.to_float())

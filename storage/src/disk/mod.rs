@@ -72,17 +72,17 @@ pub(crate) fn make_filled(disk: &dyn Disk, name: &str, len: u64) -> io::Result<(
         file.set_len(0)?;
         // One page at a time: after a larger write, the kernel would cache the file in larger units.
         for offset in (0..len).step_by(page.len()) {
-            for bytes in page.chunks_exact_mut(8) {
+            for bytes in page.as_chunks_mut().0 {
                 word ^= word << 13;
                 word ^= word >> 7;
                 word ^= word << 17;
-                bytes.copy_from_slice(&word.to_le_bytes());
+                *bytes = word.to_le_bytes();
             }
             file.write(offset, &page)?;
         }
         file.sync_data()
     };
-    let filled = fill().and(file.close()).and_then(|()| disk.sync());
+    let filled = fill().and(file.close()).map_err(io::Error::from).and_then(|()| disk.sync());
     drop(file);
     if filled.is_err() {
         remove(disk, name);

@@ -161,7 +161,7 @@ impl Overlay {
         let (there, beyond) = out.split_at_mut(there);
         beyond.fill(0);
         match &self.inner {
-            Some(inner) if !there.is_empty() => inner.read(offset, there),
+            Some(inner) if !there.is_empty() => Ok(inner.read(offset, there)?),
             _ => Ok(()),
         }
     }
@@ -181,16 +181,16 @@ fn pages(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, usize)> {
 }
 
 impl StorageBackend for Overlay {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.sheet.written.lock().len.unwrap_or(0))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let written = self.sheet.written.lock();
         let len = written.len.unwrap_or(0);
         assert!(written.real_len <= len, "the real file counts only up to the length in the view");
         if offset + out.len() as u64 > len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         self.read_real(written.real_len, offset, out)?;
         let mut rest = out;
@@ -204,7 +204,7 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.check()?;
         let mut written = self.sheet.written.lock();
         written.real_len = written.real_len.min(len);
@@ -217,11 +217,11 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.check()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.check()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.check()?;
         let mut written = self.sheet.written.lock();
         let real_len = written.real_len;
@@ -246,7 +246,7 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.inner.as_ref().map_or(Ok(()), |inner| inner.close())
     }
 
@@ -271,6 +271,10 @@ impl StorageBackend for Overlay {
 
     fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
         self.inner.as_ref().map_or(Ok(()), |inner| inner.unlock_range(start, end))
+    }
+
+    fn query_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
+        self.inner.as_ref().map_or(Ok(false), |inner| inner.query_lock_range(start, end))
     }
 }
 
@@ -323,19 +327,19 @@ mod tests {
     struct Borrowed(Arc<InMemoryBackend>);
 
     impl StorageBackend for Borrowed {
-        fn len(&self) -> io::Result<u64> {
+        fn len(&self) -> Result<u64, BackendError> {
             self.0.len()
         }
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
             self.0.read(offset, out)
         }
-        fn set_len(&self, len: u64) -> io::Result<()> {
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
             self.0.set_len(len)
         }
-        fn sync_data(&self) -> io::Result<()> {
+        fn sync_data(&self) -> Result<(), BackendError> {
             self.0.sync_data()
         }
-        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
             self.0.write(offset, data)
         }
     }

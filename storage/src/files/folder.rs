@@ -220,12 +220,11 @@ impl Disk for Folder {
         } else {
             open(writable().read(true).create(create).truncate(false), &path)?
         };
-        let backend = FileBackend::new(file).map_err(io::Error::other)?;
-        Ok(Box::new(backend))
+        Ok(Box::new(FileBackend::new(file)))
     }
 
     fn open_to_read(&self, name: &str) -> io::Result<Box<dyn StorageBackend>> {
-        let file = FileBackend::new(open(&readable(), &self.path.join(name))?).map_err(io::Error::other)?;
+        let file = FileBackend::new(open(&readable(), &self.path.join(name))?);
         Ok(Box::new(Overlay::alone(Box::new(file))?))
     }
 

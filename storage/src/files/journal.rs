@@ -169,7 +169,8 @@ impl Journal {
         let made = disk::make_filled(disk, NAME, JOURNAL_BYTES);
         let labelled = made.and_then(|()| disk.open(NAME, false)).and_then(|file| {
             file.write(LABEL_AT, &label(opener.seal()))?;
-            file.sync_data().map(|()| file)
+            file.sync_data()?;
+            Ok(file)
         });
         match labelled {
             Ok(file) => self.file = Some(file),

@@ -128,12 +128,12 @@ pub(crate) fn read_bytes(opener: &Opener, number: u64, range: Range<u64>) -> io:
     let file = opener.disk.open(&name_of(number), false)?;
     let read = file.len().and_then(|len| {
         if len < range.end {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         let mut bytes = vec![0; (range.end - range.start) as usize];
         file.read(range.start, &mut bytes).map(|()| bytes)
     });
-    file.close().and(read)
+    Ok(file.close().and(read)?)
 }
 
 /// Writes the summary of a segment. A write that is interrupted leaves a damaged summary, which counts as none.

@@ -67,7 +67,7 @@ impl Ticket {
     /// message; the release must then be submitted.
     pub(crate) fn release_unwritten(&self) -> bool {
         let settle = |word: u64| (word & PHASE == WAITING && word > 0).then(|| word - 1);
-        let before = self.word.fetch_update(Ordering::AcqRel, Ordering::Acquire, settle);
+        let before = self.word.try_update(Ordering::AcqRel, Ordering::Acquire, settle);
         if before == Ok(1) {
             self.watcher.get().into_iter().for_each(Waker::wake_by_ref);
         }
@@ -94,7 +94,7 @@ impl Ticket {
     /// destinations is not taken.
     pub(crate) fn take(&self) -> u32 {
         let take = |word: u64| (word & PHASE == WAITING && word > 0).then_some(TAKEN | word);
-        self.word.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).map_or(0, |word| word as u32)
+        self.word.try_update(Ordering::AcqRel, Ordering::Acquire, take).map_or(0, |word| word as u32)
     }
 
     pub(crate) fn set_written(&self, sequence: u64, len: u32) {
@@ -107,7 +107,7 @@ impl Ticket {
     pub(crate) fn withdraw(&self) {
         let withdraw = |word: u64| (word & PHASE == TAKEN || word & PHASE == WAITING && word > 0).then_some(WITHDRAWN);
         // A message without destinations keeps its phase.
-        let _ = self.word.fetch_update(Ordering::AcqRel, Ordering::Acquire, withdraw);
+        let _ = self.word.try_update(Ordering::AcqRel, Ordering::Acquire, withdraw);
     }
 }
 

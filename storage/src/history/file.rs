@@ -35,7 +35,7 @@ pub(super) struct Header {
 impl Header {
     /// Appends a block to `out`, whose first byte has the position `base` in the file.
     pub(super) fn write_block(log: u64, base: u64, block: &Block, out: &mut Vec<u8>) -> Self {
-        let body = lz4_flex::compress(&block.body);
+        let body = lz4_flex::block::compress(&block.body);
         let header = Self {
             position: base + out.len() as u64,
             first: block.offsets.start,
@@ -58,7 +58,7 @@ impl Header {
         }
         let body = Some(read(file, self.position + HEADER_BYTES as u64, self.len)?)
             .filter(|body| u64::from(crc32c::crc32c(body)) == self.checksum);
-        Ok(body.and_then(|body| lz4_flex::decompress(&body, self.plain_len as usize).ok()))
+        Ok(body.and_then(|body| lz4_flex::block::decompress(&body, self.plain_len as usize).ok()))
     }
 
     pub(super) const fn next_position(&self) -> u64 {

@@ -329,7 +329,7 @@ impl History {
             found.blocks = blocks;
         } else {
             // A process that was killed may have left blocks that are not durable yet.
-            let is_synced = file.sync_data().and_then(|()| self.disk.sync()).is_ok();
+            let is_synced = file.sync_data().is_ok() && self.disk.sync().is_ok();
             let (blocks, is_clean) = file::scan(self.log, &*file, &mut unreadable)?;
             found.blocks = blocks;
             found.is_open = is_clean && is_synced;

@@ -79,14 +79,14 @@ fn a_torn_write_claims_no_record_that_it_lacks() {
 #[test]
 fn a_file_without_blocks_is_not_the_oldest() {
     let history = written(5);
-    history.disk.open(&history.name(2), false).and_then(|file| file.set_len(9)).expect("torn");
+    history.disk.open(&history.name(2), false).expect("open").set_len(9).expect("torn");
     assert_eq!(open(&history.disk).oldest_end(), Some(40));
 }
 
 #[test]
 fn a_start_reads_only_the_index_of_a_complete_file() {
     let history = written(4);
-    history.disk.open(&history.name(1), false).and_then(|file| file.write(0, &[0; 330])).expect("erased");
+    history.disk.open(&history.name(1), false).expect("open").write(0, &[0; 330]).expect("erased");
     assert_eq!(open(&history.disk).held().iter().collect::<Vec<_>>(), [(0, 39)]);
 }
 

@@ -137,7 +137,7 @@ fn check_journal(opener: &Opener, last: Option<LastRow>, checked: &mut Checked) 
     let mut report = Report::default();
     let tail = read_journal(opener, last, &mut [], &mut report)?;
     let mut file = FileCheck { name: journal::NAME.to_owned(), rows: tail.len() as u64, ..FileCheck::default() };
-    file.bytes = opener.disk.open(&file.name, false).and_then(|file| file.len()).unwrap_or(0);
+    file.bytes = opener.disk.open(&file.name, false).and_then(|file| Ok(file.len()?)).unwrap_or(0);
     if report.damaged > 0 {
         file.problem(format!("committed rows are missing (gaps: {})", report.damaged));
     }
@@ -157,7 +157,7 @@ fn check_file(
     last_base: Option<u64>,
     file: &mut FileCheck,
 ) -> Result<Segment, SegmentError> {
-    file.bytes = opener.disk.open(&file.name, false).and_then(|file| file.len()).unwrap_or(0);
+    file.bytes = opener.disk.open(&file.name, false).and_then(|file| Ok(file.len()?)).unwrap_or(0);
     let segment = opener.open_verified(number, READ_CACHE_BYTES)?;
     let says = segment.about.number;
     let base = segment.about.base;

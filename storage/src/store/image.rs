@@ -13,7 +13,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::{
     image_hold::{Held, ImageHold},
@@ -271,24 +271,24 @@ impl Disk for LogFiles {
 }
 
 impl StorageBackend for LogFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.hold.read_bytes.fetch_add(out.len() as u64, Relaxed);
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, _len: u64) -> io::Result<()> {
-        read_only()
+    fn set_len(&self, _len: u64) -> Result<(), BackendError> {
+        Ok(read_only()?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, _offset: u64, _data: &[u8]) -> io::Result<()> {
-        read_only()
+    fn write(&self, _offset: u64, _data: &[u8]) -> Result<(), BackendError> {
+        Ok(read_only()?)
     }
 }

@@ -19,7 +19,7 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 use primer_storage::Disk;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use file::Pages;
 
@@ -417,20 +417,20 @@ impl Drop for SimFile {
 }
 
 impl StorageBackend for SimFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.disk.0.lock().folder.files[self.file].len())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let mut inner = self.disk.0.lock();
         inner.pass(What::Read)?;
         if inner.touches_bad_page(self.file, offset, out.len()) {
-            return Err(Error::Eio.make());
+            return Err(Error::Eio.make().into());
         }
-        inner.folder.files[self.file].read(offset, out)
+        Ok(inner.folder.files[self.file].read(offset, out)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut inner = self.disk.0.lock();
         inner.pass(What::SetLen)?;
         inner.folder.files[self.file].set_len(len);
@@ -439,7 +439,7 @@ impl StorageBackend for SimFile {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut inner = self.disk.0.lock();
         while let Some(stall) = inner.stall.clone() {
             stall.wait(&mut inner);
@@ -447,7 +447,7 @@ impl StorageBackend for SimFile {
         let file = self.file;
         if let Err(error) = inner.pass(What::Sync) {
             inner.note(|| Op::SyncFailed { file });
-            return Err(error);
+            return Err(error.into());
         }
         if !inner.lies {
             inner.note(|| Op::Sync { file });
@@ -455,7 +455,7 @@ impl StorageBackend for SimFile {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut inner = self.disk.0.lock();
         inner.pass(What::Write)?;
         let file = self.file;
@@ -465,7 +465,7 @@ impl StorageBackend for SimFile {
         let (data, rest) = data.split_at(inner.room_for(file, offset, data.len()));
         inner.folder.files[file].write(offset, data);
         inner.note(|| Op::Write { file, offset, data: data.into() });
-        if rest.is_empty() { Ok(()) } else { Err(Error::NoSpace.make()) }
+        if rest.is_empty() { Ok(()) } else { Err(Error::NoSpace.make().into()) }
     }
 }
 

@@ -73,13 +73,13 @@ fn find() -> Result<PathBuf> {
     Ok(program)
 }
 
-/// Returns `target/debug` for a test at `target/debug/deps/the_test-0123`. Examples and benches are one
-/// folder down as well.
+/// Returns `target/debug` for a test at `target/debug/build/PACKAGE/HASH/out/TEST`, or for an example at
+/// `target/debug/examples/NAME`.
 fn profile_dir() -> Result<PathBuf> {
     let exe = std::env::current_exe()?;
     let dir = exe.parent().context("the test has no folder")?;
-    let in_profile_dir = dir.ends_with("deps") || dir.ends_with("examples");
-    let dir = if in_profile_dir { dir.parent().context("the test lies at the root")? } else { dir };
+    let depth = if dir.ends_with("out") { 4 } else { usize::from(dir.ends_with("examples")) };
+    let dir = dir.ancestors().nth(depth).with_context(|| format!("{} is not in a target directory", exe.display()))?;
     Ok(dir.to_owned())
 }
 

@@ -57,7 +57,7 @@ fn a_damaged_page_number_needs_no_huge_memory() {
     small_store(&data, "s", 1_000);
     let file = place.file("data").join("0000000001.redb");
     let mut bytes = fs::read(&file).expect("the segment");
-    for page in bytes.chunks_exact_mut(4096).filter(|page| page[0] == BRANCH) {
+    for page in bytes.as_chunks_mut::<4096>().0.iter_mut().filter(|page| page[0] == BRANCH) {
         let children = usize::from(page[2]) + 1;
         page[8 + 16 * children + 7] = SIZE_OF_4_GIB;
     }

@@ -40,7 +40,7 @@ async fn rig(test: &str, name: &str, wants_client: bool) -> Rig {
     folder.write("client.pem", cert.pem());
     folder.write("client.key", key.serialize_pem());
     let (cert, key) = make(name);
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(default_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
     let builder = if wants_client {
         let mut roots = RootCertStore::empty();
@@ -86,7 +86,7 @@ async fn alone(test: &str, change: impl FnOnce(&mut CertificateParams)) -> Rig {
     let key = KeyPair::generate().unwrap();
     let cert = params.self_signed(&key).unwrap();
     let cafile = Some(folder.write("server.pem", cert.pem()));
-    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let port = Some(serve(builder, &cert, &key).await);
     let tls = Tls { cafile, ..Tls::default() };

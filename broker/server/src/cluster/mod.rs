@@ -269,7 +269,7 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     restore_hold::release_cluster(&hub.plane.node).context("failed to save cluster membership")?;
     hub.plane.node.backend().run_cluster();
     // A node whose configuration has the secret must be alone again once the operator has removed it there.
-    let saved = Some(invitation.to_string()).filter(|_| hub.settings.options().cluster.secret.is_none());
+    let saved = hub.settings.options().cluster.secret.is_none().then(|| invitation.to_string());
     let table = hub.plane.node.table(OWN_TABLE);
     let receipt =
         table.set(INVITATION, saved.as_deref().map(str::as_bytes)).context("failed to save cluster membership")?;

@@ -31,7 +31,7 @@ pub fn client_hello(data: &[u8]) {
 /// Takes the bytes for the certificate of a client, and for its authority and that one's revocation list.
 pub fn certificate(data: &[u8]) {
     let der = CertificateDer::from(data.to_vec());
-    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let algorithms = primer_dial::tls::default_provider().signature_verification_algorithms;
     let verifier = Version1 { authorities: vec![der.clone()], revoked: vec![data.to_vec().into()], algorithms };
     let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));
     assert!(!matches!(verifier.verify(&der, now), Some(Ok(()))), "no revocation list is a certificate");

@@ -324,8 +324,7 @@ impl Counted {
         // Dropping it reverts the counts.
         let count = ConnectionCount { hub: Arc::clone(hub), listener: Arc::clone(listener) };
         let take = |taken| (taken < OPERATOR_CONNECTIONS).then_some(taken + 1);
-        if origin.is_operator && hub.reserve.operators.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
-        {
+        if origin.is_operator && hub.reserve.operators.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             return Some(Self::Reserved(Box::new(OperatorCount { count, is_remote: false })));
         }
         let fits = of_all <= connections_max(hub) && of_listener <= listener.options.connections_max;

@@ -220,7 +220,7 @@ mod tests {
         roots.add(der(&authority.own)).unwrap();
         let server = der(&authority.sign("box", &[host.to_owned()], None).unwrap());
         let server = (&server).try_into().unwrap();
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
+        let algorithms = primer_dial::tls::default_provider().signature_verification_algorithms.all;
         rustls::client::verify_server_cert_signed_by_trust_anchor(&server, &roots, &[], UnixTime::now(), algorithms)
             .is_ok()
     }

@@ -233,7 +233,7 @@ impl Plumtree {
     /// Returns the nodes of a zone in the order of a writer's tree, level by level: the writer if it is in that zone,
     /// and then the identifiers after its own. Each writer thus has other inner nodes.
     fn ring(&self, zone: &str, writer: NodeId) -> impl Iterator<Item = NodeId> {
-        let root = Some(writer).filter(|_| self.zone_of(writer) == Some(zone));
+        let root = (self.zone_of(writer) == Some(zone)).then_some(writer);
         let others = self.reachable.get(zone).into_iter().flat_map(move |nodes| {
             let after = nodes.range((Bound::Excluded(writer), Bound::Unbounded));
             after.chain(nodes.range(..writer))

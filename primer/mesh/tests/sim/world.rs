@@ -280,7 +280,7 @@ impl World {
             }
         }
         let node = &mut self.nodes[from];
-        let served = Some(GROUP.to_owned()).filter(|_| is_here).into_iter().collect();
+        let served = is_here.then(|| GROUP.to_owned()).into_iter().collect();
         let sent = node.mesh.publish(
             topic,
             &Reach::All { served, full: BTreeSet::new() },

@@ -161,6 +161,7 @@ impl NodeKey {
     /// Reads a private key; `None` if the bytes are damaged.
     pub(super) fn read(pkcs8: &[u8]) -> Option<Self> {
         Ed25519KeyPair::from_pkcs8(pkcs8).ok()?.public_key();
+        #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc-rs would add a large C build")]
         let provider = Arc::new(provider::default_provider());
         let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(pkcs8.to_vec()));
         let private = provider.key_provider.load_private_key(private).ok()?;

@@ -156,7 +156,7 @@ impl Sealed {
         }
         let mut buffer = vec![0; (bytes.end - bytes.start) as usize];
         // The verification reports an error.
-        let _ = self.file().and_then(|file| file.read(bytes.start, &mut buffer));
+        let _ = self.file().and_then(|file| Ok(file.read(bytes.start, &mut buffer)?));
         true
     }
 }

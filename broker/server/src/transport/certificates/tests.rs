@@ -4,12 +4,11 @@ use primer_harness::{
     ScratchDir,
     certificates::{Authority, write},
 };
-use rustls::crypto::ring;
 
 use super::*;
 
 fn read_all(options: &TlsOptions) -> Result<Material, TlsError> {
-    Material::read(options, &ring::default_provider())
+    Material::read(options, &primer_dial::tls::default_provider())
 }
 
 /// Returns options with a valid certificate, and their folder.

@@ -16,7 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use primer_diagnostic::Diagnostic;
 use rustls::{
     RootCertStore, ServerConfig, SupportedProtocolVersion,
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, UnixTime},
     server::{Acceptor, WebPkiClientVerifier, danger::ClientCertVerifier},
     version::{TLS12, TLS13},
@@ -78,7 +78,7 @@ impl Tls {
     /// # Errors
     /// The first fault in a file, or options that contradict each other.
     pub fn load(options: &TlsOptions, alpn: &'static str) -> Result<Self, TlsError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(primer_dial::tls::default_provider());
         let watch = Mutex::new(Watch::new(files(options)));
         let serving = RwLock::new(Arc::new(Serving::load(options, alpn, &provider)?));
         let options = options.clone();

@@ -92,14 +92,14 @@ impl Client {
     }
 
     pub(super) fn config(self) -> ClientConfig {
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let builder = ClientConfig::builder_with_provider(Arc::new(primer_dial::tls::default_provider()))
             .with_protocol_versions(&self.versions)
             .unwrap()
             .with_root_certificates(self.roots);
         let mut config = match self.identity {
             // Certificate and key are not compared, because a malicious client does not compare them either.
             Some((certificate, key)) => {
-                let key = ring::default_provider().key_provider.load_private_key(key).unwrap();
+                let key = primer_dial::tls::default_provider().key_provider.load_private_key(key).unwrap();
                 let certified = CertifiedKey::new(vec![certificate], key);
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
             }

@@ -1057,7 +1057,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             peer.incarnation.is_resuming = true;
         }
         self.has_member_change = true;
-        peer.steady_since_ms = Some(now_ms).filter(|_| presence == Presence::Steady);
+        peer.steady_since_ms = (presence == Presence::Steady).then_some(now_ms);
         if presence == Presence::Lost && peer.incarnation.has_left {
             return self.remove_peer(node);
         }

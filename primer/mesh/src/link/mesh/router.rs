@@ -229,7 +229,7 @@ impl Router {
         parcel: &Parcel<C>,
     ) -> Option<NodeId> {
         let topic = &parcel.topic;
-        let own = Some(links.origin.node).filter(|_| self.own_routes.wants(group, topic));
+        let own = self.own_routes.wants(group, topic).then_some(links.origin.node);
         let is_new = |node: &NodeId| *node != from && !parcel.tried.contains(node);
         let all = || own.into_iter().chain(self.routes.members(group, topic)).filter(is_new);
         let absent = Some(links.origin.node).filter(|own| self.absent_members.wants(group, topic) && is_new(own));

@@ -78,7 +78,7 @@ async fn the_key_has_to_be_the_certificates() {
 fn damage_to_a_certificate_is_seen_wherever_it_is() {
     let mut authority = Authority::new("authority");
     let issued = authority.old_client("device");
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = primer_dial::tls::default_provider();
     let own = CertificateDer::from_pem_slice(authority.certificate_pem.as_bytes()).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(own.clone()).unwrap();
