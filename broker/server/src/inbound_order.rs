@@ -19,16 +19,20 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::{Node, Table, internal::frontend::SubscriberKey};
+use primer::{
+    Node, Table,
+    internal::{cluster::Cluster, frontend::SubscriberKey},
+    limits::TABLE_KEY_BYTES_MAX,
+};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
-    properties::{Properties, put_clean},
+    properties::{Properties, Property, put, put_clean},
 };
 
 use crate::limits::{INBOUND_CONTENT_BYTES_MAX, INBOUND_DRIFT_MS, INBOUND_SENT_MAX};
 
 /// User property with the position of a message among those from the same bridge. Values sort as strings.
-pub(crate) const ORDER: &str = "primer-order";
+const ORDER: &str = "primer-order";
 
 /// User property of a message that reached a node after the cluster had received a newer one on its topic.
 const STALE: &str = "primer-stale";
@@ -41,6 +45,9 @@ pub(crate) const INLET: SubscriberKey = SubscriberKey(u64::MAX - 1);
 
 /// Backups omit the tables whose names start with `$cluster-`.
 const TABLE: &str = "$cluster-inbound";
+
+/// Node-local table of the streams that still need a correction, so that a restart does not cancel it.
+const PENDING_TABLE: &str = "$cluster-inbound-pending";
 
 /// Position of a message in the remote's stream. A remote serves one connection of a session at a time, so this is the
 /// order in which it sent the messages, even if a suspended node reads them much later.
@@ -84,15 +91,26 @@ impl Stamper {
         Self { bridge: bridge.to_owned(), opened_ms, last: Position { connection_cluster_ms, number: 0 } }
     }
 
-    /// Returns the value of [`ORDER`] for the next message.
-    pub(crate) fn stamp(&mut self, node: &Node) -> String {
+    /// Adds [`ORDER`] to the encoded properties of the next message, replacing any stamp from an upstream cluster. Adds
+    /// [`STALE`] and returns true if the cluster has already received a newer message on `topic`.
+    pub(crate) fn stamp(&mut self, node: &Node, topic: &str, properties: &mut Vec<u8>) -> bool {
         // A node that connected before it learned the cluster time must not stamp all later messages as old ones.
         let opened_cluster_ms = self.opened_ms.saturating_add(cluster_offset_ms(node));
         if opened_cluster_ms > self.last.connection_cluster_ms.saturating_add(INBOUND_DRIFT_MS) {
             self.last.connection_cluster_ms = opened_cluster_ms;
         }
         self.last.number += 1;
-        format!("{:014}-{:012}-{}", self.last.connection_cluster_ms, self.last.number, self.bridge)
+        if let Some(stripped) = without_stamps(properties) {
+            *properties = stripped;
+        }
+        let Position { connection_cluster_ms, number } = self.last;
+        put_clean(properties, ORDER, &format!("{connection_cluster_ms:014}-{number:012}-{}", self.bridge));
+        // This happens when a suspended node reads its old connection after another node has taken over.
+        let is_stale = Stream::new(&self.bridge, topic).newest(node).is_some_and(|newest| newest.position > self.last);
+        if is_stale {
+            put_clean(properties, STALE, "true");
+        }
+        is_stale
     }
 }
 
@@ -101,12 +119,16 @@ impl Stamper {
 pub(crate) struct Stream(String);
 
 impl Stream {
+    fn new(bridge: &str, topic: &str) -> Self {
+        Self(format!("{bridge}#{topic}#"))
+    }
+
     /// Returns the stream and the position of a stamped message.
     fn of(topic: &str, properties: &[u8]) -> Option<(Self, Position)> {
         let (connection, rest) = Properties::of(properties).user(ORDER)?.split_once('-')?;
         let (number, bridge) = rest.split_once('-')?;
         let position = Position { connection_cluster_ms: connection.parse().ok()?, number: number.parse().ok()? };
-        Some((Self(format!("{bridge}#{topic}#")), position))
+        Some((Self::new(bridge, topic), position))
     }
 
     pub(crate) fn bridge_and_topic(&self) -> (&str, &str) {
@@ -175,8 +197,9 @@ impl InboundOrder {
     pub(crate) fn handle_received(&self, node: &Node, message: &Parts<'_>, qos: u8) {
         let Some((stream, position)) = Stream::of(message.topic, message.properties) else { return };
         let newest = stream.newest(node);
-        // An existing row must stay current, because another node may still resend it.
-        if newest.is_none() && !is_disrupted(node) {
+        // An existing row must stay current, because another node may still resend it. QoS 0 messages are never
+        // delivered late, so they create no rows, and telemetry does not wear out the disk while a node is down.
+        if newest.is_none() && (qos == 0 || !is_disrupted(node)) {
             return;
         }
         if let Some(newest) = newest.filter(|newest| newest.position > position) {
@@ -219,6 +242,10 @@ impl InboundOrder {
     /// partition, where it received newer ones.
     pub(crate) fn handle_sent(&self, node: &Node, client_id: &Arc<str>, topic: &str, properties: &[u8]) {
         let Some((stream, position)) = Stream::of(topic, properties).filter(|_| is_disrupted(node)) else { return };
+        // Such a stream cannot have a row. Skipping it also bounds the size of `sent`.
+        if stream.0.len() > TABLE_KEY_BYTES_MAX {
+            return;
+        }
         let key = (stream, Arc::clone(client_id));
         let sent = &mut self.0.lock().sent;
         if sent.len() < INBOUND_SENT_MAX || sent.contains_key(&key) {
@@ -229,9 +256,38 @@ impl InboundOrder {
     /// Schedules a correction for all subscribers of a stream.
     pub(crate) fn schedule(&self, node: &Node, stream: Stream, newest: Position) {
         let now_ms = node.backend().clock().now_ms();
+        let pending = node.table(PENDING_TABLE);
         let mut state = self.0.lock();
+        if pending.get(&stream.0).is_none() {
+            // If the write fails, only a restart can lose the correction.
+            let _ = pending.set(&stream.0, Some(&[]));
+        }
         state.last_stale_ms = Some(now_ms);
         state.corrections.insert(stream, Correction { sessions: None, active_ms: now_ms, newest });
+    }
+
+    /// Schedules the corrections that a restart has interrupted.
+    pub(crate) fn resume(&self, node: &Node) {
+        for (key, _) in node.table(PENDING_TABLE).entries("") {
+            let stream = Stream(key.to_string());
+            if self.0.lock().corrections.contains_key(&stream) {
+                continue;
+            }
+            match stream.newest(node) {
+                Some(newest) => self.schedule(node, stream, newest.position),
+                None => self.finish(node, &stream),
+            }
+        }
+    }
+
+    /// Records that a stream needs no correction after a restart, unless another one is already scheduled.
+    pub(crate) fn finish(&self, node: &Node, stream: &Stream) {
+        let pending = node.table(PENDING_TABLE);
+        let state = self.0.lock();
+        if !state.corrections.contains_key(stream) && pending.get(&stream.0).is_some() {
+            // Removing an existing key cannot fail, and nothing waits for the write.
+            let _ = pending.set(&stream.0, None);
+        }
     }
 
     /// Schedules corrections for the sessions whose last message is from an earlier connection than the newest.
@@ -264,8 +320,8 @@ impl InboundOrder {
         self.0.lock().corrections.entry(stream).or_insert(correction);
     }
 
-    /// Forgets all streams, on all nodes, unless a stale message has arrived after `before_ms`.
-    pub(crate) fn clear(&self, node: &Node, before_ms: u64) {
+    /// Discards the state of a disruption that has ended, unless a stale message has arrived after `before_ms`.
+    pub(crate) fn clear(&self, node: &Node, cluster: &Cluster, before_ms: u64) {
         let mut state = self.0.lock();
         if state.last_stale_ms.is_some_and(|stale_ms| stale_ms > before_ms) {
             return;
@@ -273,9 +329,23 @@ impl InboundOrder {
         *state = State::default();
         drop(state);
         let Some(table) = table(node) else { return };
-        for (key, _) in table.entries("") {
-            // Removing an existing key cannot fail, and nothing waits for the write.
-            let _ = table.set(&key, None);
+        let rows = table.entries("");
+        if rows.is_empty() {
+            return;
+        }
+        let others = cluster.peers().into_iter().map(|peer| peer.id).filter(|id| *id != cluster.node());
+        let others: Vec<String> = others.map(|id| format!("#{id}")).collect();
+        for rows in rows.chunk_by(|(a, _), (b, _)| stream_prefix(a) == stream_prefix(b)) {
+            let mut rows: Vec<_> = rows.iter().collect();
+            rows.sort_by_key(|(_, row)| Position::read(row).map(|(position, _)| position));
+            // The node with the newest message decides, because it may still be receiving older ones.
+            if rows.last().is_some_and(|(key, _)| others.iter().any(|other| key.ends_with(other))) {
+                continue;
+            }
+            // The newest row is removed last, so that an older one never takes its place.
+            for (key, _) in rows {
+                let _ = table.set(key, None);
+            }
         }
     }
 }
@@ -288,9 +358,28 @@ pub(crate) fn is_disrupted(node: &Node) -> bool {
 /// Returns the streams on which more than one node has received messages during the current disruption.
 pub(crate) fn split_streams(node: &Node) -> Vec<Stream> {
     let rows = table(node).map(|table| table.entries("")).unwrap_or_default();
-    let streams: Vec<&str> = rows.iter().map(|(key, _)| key.trim_end_matches(|last| last != '#')).collect();
+    let streams: Vec<&str> = rows.iter().map(|(key, _)| stream_prefix(key)).collect();
     let split = streams.chunk_by(|a, b| a == b).filter(|same| same.len() > 1);
     split.map(|same| Stream(same[0].to_owned())).collect()
+}
+
+/// Returns a row's key without the node.
+fn stream_prefix(key: &str) -> &str {
+    key.trim_end_matches(|last| last != '#')
+}
+
+/// Returns encoded properties without those that only a bridge may set, or `None` if they contain none. A forged stamp
+/// would make consumers skip real commands.
+pub(crate) fn without_stamps(properties: &[u8]) -> Option<Vec<u8>> {
+    let is_stamp = |property: &Property<'_>| matches!(property, Property::User(ORDER | STALE | RESENT, _));
+    Properties::of(properties).any(|property| is_stamp(&property)).then(|| {
+        let mut kept = Vec::with_capacity(properties.len());
+        for property in Properties::of(properties).filter(|property| !is_stamp(property)) {
+            // A property that was decoded always fits.
+            let _ = put(&mut kept, property);
+        }
+        kept
+    })
 }
 
 /// Returns the table if it exists. This also shares a table that was loaded from disk with the other nodes.

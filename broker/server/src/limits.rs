@@ -369,7 +369,8 @@ pub(crate) const INBOUND_SENT_MAX: usize = 10_000;
 /// the interval of the check.
 pub(crate) const INBOUND_QUIET_MS: u64 = 500;
 
-/// The same while sessions are still catching up. One session that never does must not block all corrections.
+/// Quiet period before a resend while sessions are catching up, in milliseconds. A session that never catches up must
+/// not block all corrections.
 pub(crate) const INBOUND_WAIT_MS: u64 = 10_000;
 
 /// Time for which the newest incoming messages are kept after the last stale one, in milliseconds.

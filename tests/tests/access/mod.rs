@@ -6,7 +6,6 @@ mod backlogs;
 mod denied;
 mod devices;
 mod hook;
-mod inbound_order;
 mod init;
 mod invitations;
 mod isolation;

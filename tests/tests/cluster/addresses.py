@@ -429,6 +429,18 @@ def certificate_alarm_in_new_network():
     assert not certificate_alarms(node)
 
 
+def certificate_alarm_for_explicit_host():
+    node = Machine("gate")
+    node.create_directories()
+    node.plug_in()
+    node.primer("init", "--host", node.address)
+    start_and_wait(node)
+    time.sleep(3)  # the broker checks its addresses every 2 s
+    run("ip", "address", "add", "192.168.7.1/24", "dev", "lan")
+    change_address(node, "192.168.7.2")
+    wait_until("the alarm is raised", lambda: certificate_alarms(node))
+
+
 def third_party_certificate_alarm():
     node = init_gateway()
 

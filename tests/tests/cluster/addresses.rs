@@ -79,6 +79,13 @@ fn command_in_alarm_renews_certificate_in_new_network() {
     run_scenario("certificate_alarm_in_new_network");
 }
 
+/// Regression: an address from `init --host` never counted as lost, even if it was the machine's own.
+#[test]
+#[ignore = "needs root, for namespaces"]
+fn losing_own_address_from_host_option_raises_alarm() {
+    run_scenario("certificate_alarm_for_explicit_host");
+}
+
 #[test]
 #[ignore = "needs root, for namespaces, and openssl"]
 fn third_party_certificate_raises_alarm_after_address_change() {

@@ -16,6 +16,7 @@ pub(crate) mod fixture;
 mod groups;
 mod hostile;
 mod http;
+mod inbound_order;
 mod lists;
 mod load;
 mod logs;

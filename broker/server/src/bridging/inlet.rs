@@ -19,21 +19,21 @@ use primer_core::{
 };
 use primer_mqtt::{
     ReasonCode,
-    codec::properties::{PropertiesBuf, Property},
+    codec::properties::Properties,
     session::{Incoming, PublishToken},
 };
 
 use super::{Bridging, BrokerName};
 use crate::{
     access::{BRIDGE_PREFIX, Identity},
-    inbound_order::{INLET, ORDER, Stamper},
+    inbound_order::{INLET, Stamper},
     listener::readiness,
     loops::Trust,
     publish::{
         ack_collector::Acks,
         batch::Batch,
         bridged,
-        pipeline::{Arrival, Publisher},
+        pipeline::{self, Arrival, Publisher},
         refusal,
     },
     session::{SharedSession, hub::Hub},
@@ -103,8 +103,14 @@ impl Inlet {
                 token.into_iter().for_each(|token| bridged::acknowledge(&mut self.acks, token));
                 continue;
             };
-            let properties = hub.replication.is_on().then(|| stamped(incoming, &self.stamper.stamp(&hub.plane.node)));
-            let properties = properties.as_ref().map_or(incoming.properties, PropertiesBuf::as_properties);
+            let stamped = hub.replication.is_on().then(|| {
+                let mut properties = pipeline::forwarded(incoming).into_owned();
+                let is_stale = self.stamper.stamp(&hub.plane.node, &incoming.topic, &mut properties);
+                hub.stats.counters.totals.inbound_stale.add(is_stale.into());
+                properties
+            });
+            let properties = stamped.as_deref().and_then(|bytes| Properties::of_message(bytes).ok());
+            let properties = properties.unwrap_or(incoming.properties);
             let incoming = &Incoming { properties, ..incoming.clone() };
             let trust = if is_dispatched { Trust::None } else { Trust::Number };
             let screened =
@@ -171,13 +177,4 @@ impl Inlet {
         }
         has_some
     }
-}
-
-/// Returns the properties of a message with its stamp. A stamp from an upstream cluster is replaced.
-fn stamped(incoming: &Incoming<'_>, stamp: &str) -> PropertiesBuf {
-    let is_stamp = |property: &Property<'_>| matches!(property, Property::UserProperty(ORDER, _));
-    let mut properties = PropertiesBuf::new();
-    properties.extend(incoming.properties.iter().filter(|property| !is_stamp(property)));
-    properties.extend([Property::UserProperty(ORDER, stamp)]);
-    properties
 }

@@ -21,17 +21,22 @@ pub(super) fn tick(hub: &Hub, cluster: &Cluster, now_ms: u64) {
     }
     let is_in_step = hub.replication.is_in_step();
     if inbound_order::table(node).is_some() {
+        order.resume(node);
         order.check_sessions(node, now_ms);
         let quiet_ms = if is_in_step { INBOUND_QUIET_MS } else { INBOUND_WAIT_MS };
         let due = order.take_due(now_ms.saturating_sub(quiet_ms), SWEEP_SLICE);
-        let topics: usize = due.into_iter().map(|(stream, due)| usize::from(resend(hub, stream, due, now_ms))).sum();
+        let mut topics = 0;
+        for (stream, correction) in due {
+            topics += u64::from(resend(hub, stream.clone(), correction, now_ms));
+            order.finish(node, &stream);
+        }
         if topics > 0 {
-            hub.stats.counters.totals.inbound_resent.add(topics as u64);
+            hub.stats.counters.totals.inbound_resent.add(topics);
             tracing::warn!(topics, "incoming bridge messages may have been out of order; resent the newest ones");
         }
     }
     if is_in_step && !inbound_order::is_disrupted(node) {
-        order.clear(node, now_ms.saturating_sub(INBOUND_KEPT_MS));
+        order.clear(node, cluster, now_ms.saturating_sub(INBOUND_KEPT_MS));
     }
 }
 

@@ -38,7 +38,7 @@ use super::{
 use crate::{
     access::{self, Identity},
     access_control::AccessControl,
-    inbound_order::INLET,
+    inbound_order::{INLET, without_stamps},
     loops::{BrokerName, is_marked},
     publication::{
         Burst, Provenance, Publication, expires_at_ms,
@@ -107,7 +107,14 @@ pub(crate) fn route(
         let opened = acks.open(token);
         ack.get_or_insert(opened);
     }
-    let forwards: Vec<Cow<'_, [u8]>> = arrivals.iter().map(|arrival| forwarded(arrival.incoming)).collect();
+    let mut forwards: Vec<Cow<'_, [u8]>> = arrivals.iter().map(|arrival| forwarded(arrival.incoming)).collect();
+    if hub.replication.is_on() && session.key != INLET {
+        for forward in &mut forwards {
+            if let Some(stripped) = without_stamps(forward) {
+                *forward = Cow::Owned(stripped);
+            }
+        }
+    }
     let both = arrivals.iter().zip(&forwards);
     let publications: Vec<Publication<'_>> =
         both.map(|(arrival, forward)| publication(batch.now_ms, from, provenance, arrival, forward)).collect();

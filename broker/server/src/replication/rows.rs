@@ -115,7 +115,7 @@ impl<'h> Rows<'h> {
 
     /// Tells all nodes that a session has expired although it is still kept, unless its row already says so.
     ///
-    /// A row has no age, so a node that receives it late would otherwise start the expiry interval again.
+    /// Rows have no timestamp, so a node that receives one late would otherwise restart the expiry interval.
     pub(crate) fn report_expiry(&self, session: &SharedSession) {
         let Some((Some(row), _)) = self.session(&session.client_id) else { return };
         let is_moving = session.lock().replica.as_ref().is_some_and(|replica| replica.ownership.moving().is_some());

@@ -25,6 +25,7 @@ use super::hub::{Hub, Plane};
 use crate::{
     access::Identity,
     access_control::AccessControl,
+    inbound_order::without_stamps,
     limits::{QUEUED_OVERHEAD_BYTES, WAITING_WILLS_BYTES_MAX},
     publication::{Provenance, Publication, expires_at_ms, targets},
     schema::{self, DamagedIdentity, WillRecord},
@@ -149,6 +150,7 @@ impl Will {
 
     pub(crate) fn from_connect(will: &packet::Will<'_>) -> Self {
         let properties = will.properties.forwardable().collect::<Vec<_>>().concat();
+        let properties = without_stamps(&properties).unwrap_or(properties);
         let parts =
             Parts { topic: will.topic, properties: &properties, payload: will.payload, expires_at_ms: NEVER_MS };
         Self {

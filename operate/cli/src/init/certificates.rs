@@ -123,7 +123,7 @@ impl Authority {
         Ok(self.issue(name, hosts, &key)?.der().to_vec())
     }
 
-    /// Returns true if a certificate names this CA's key as that of its issuer.
+    /// Returns true if a certificate's authority key identifier matches this CA.
     pub(super) fn has_issued(&self, certificate: &X509Certificate<'_>) -> bool {
         let Ok((_, pem)) = parse_x509_pem(self.own.certificate.as_bytes()) else { return false };
         let Ok(own) = pem.parse_x509() else { return false };

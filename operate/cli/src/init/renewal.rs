@@ -19,7 +19,7 @@ use super::{
     own_hosts, quoted,
 };
 
-/// Node-local table of the addresses that were both in a third-party certificate and on this machine.
+/// Node-local table of the addresses that were both in a certificate and on this machine.
 const MATCHED_TABLE: &str = "$cluster-certified-addresses";
 
 /// Renews the certificates from the site's CA in memory, and reports those that no longer match.
@@ -57,12 +57,14 @@ impl CertificateRenewer for Renewer {
             Ok(renewed) => renewed,
             Err(error) => {
                 let problem = Diagnostic::new(format!("failed to renew certificate {}: {error}", path.display()));
-                let hint = renew_hint(&authority, path, &hosts, &own, true);
+                let hint = renew_hint(&authority, path, &hosts, &own, false);
                 return Renewal { certificate: None, problem: Some(problem.with_hint(hint)) };
             }
         };
-        // Shared hosts are virtual or translated addresses, which need not belong to this machine.
-        let lost = addresses(&hosts).filter(|host| !authority.shared_hosts.contains(host) && !is_assigned(host, &own));
+        // An address from `--host` may be virtual or translated, so it only counts if this machine once had it.
+        let former = former_addresses(node, &authority.shared_hosts, &own);
+        let was_own = |host: &&String| !authority.shared_hosts.contains(host) || former.contains(host);
+        let lost = addresses(&hosts).filter(was_own).filter(|host| !is_assigned(host, &own));
         let problem = Mismatch::find(lost.cloned().collect(), &added, &uncovered).map(|mismatch| {
             let needs_ca = !mismatch.uncovered.iter().any(|address| authority.vouches_for(address));
             mismatch.describe(path, &renew_hint(&authority, path, &hosts, &own, needs_ca))
@@ -121,8 +123,8 @@ impl Mismatch {
     }
 }
 
-/// Returns the addresses in a third-party certificate that this machine used to have. The others may belong to a router
-/// or a load balancer.
+/// Returns the addresses among `hosts` that this machine used to have. The others may belong to a router or a load
+/// balancer.
 fn former_addresses(node: &Node, hosts: &[String], own: &[String]) -> Vec<String> {
     let mut former = Vec::new();
     for address in addresses(hosts) {
@@ -155,8 +157,8 @@ fn renew_hint(authority: &Authority, path: &Path, hosts: &[String], own: &[Strin
     }
     if needs_ca {
         format!(
-            "the site's CA cannot issue certificates for this network; on one node only, stop the broker and run \
-             `{command} --new-ca`, then start it and copy the new ca.crt to all devices"
+            "the site's CA cannot issue certificates for this network; if the old address will not return, stop the \
+             broker on one node only and run `{command} --new-ca`, then start it and copy the new ca.crt to all devices"
         )
     } else {
         format!("stop the broker and run `{command}`, then start it and check that devices have the new ca.crt")

@@ -164,14 +164,14 @@ impl Ownership {
     }
 
     /// Returns the corrected row if a successor has presumed the client gone, and the local node knows that it stayed
-    /// longer. The host writes that row as a revision, and then carries it out.
+    /// longer. The host writes that row as a revision, and then applies it.
     ///
     /// `was_cut_off` is true if the previous process kept running after it had lost contact with the row's leader.
     pub fn correct(&mut self, now_ms: u64, row: &SessionRow, stamp: Stamp, was_cut_off: bool) -> Option<SessionRow> {
         let is_taken_over = row.is_presumed && row.leader != self.own.0 && claim::is_by(stamp, self.own);
         let has_led_since_restart = self.applied.is_some_and(|(last, _)| claim::of(last) == claim::of(stamp));
-        let knows_better = self.is_leader() && (self.is_first_hand || was_cut_off && has_led_since_restart);
-        let absent_ms = self.absent_ms(now_ms).filter(|_| is_taken_over && knows_better)?;
+        let is_authoritative = self.is_leader() && (self.is_first_hand || was_cut_off && has_led_since_restart);
+        let absent_ms = self.absent_ms(now_ms).filter(|_| is_taken_over && is_authoritative)?;
         // The session moves back, so the row decides whether its will is still pending.
         self.leader = NodeId(row.leader);
         Some(SessionRow { leader: self.own.0, is_connected: false, absent_ms, is_presumed: false, ..row.clone() })

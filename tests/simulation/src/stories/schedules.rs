@@ -13,8 +13,7 @@ use crate::{
 fn replay(seed: u64, nodes: usize, workloads: &[Workload], faults: &[(Fault, usize, Range<u64>)]) {
     let spells = faults.iter().cloned().map(|(fault, node, steps)| Spell { fault, node, steps }).collect();
     let schedule = Schedule { seed, nodes, workloads: workloads.iter().copied().collect(), spells };
-    let violations = run(&schedule, Observers::default());
-    assert!(violations.is_empty(), "{violations:?}");
+    assert!(run(&schedule, Observers::default()).is_empty(), "{}", crate::story::tell(&schedule));
 }
 
 /// Does the same with the whole schedule of a seed.
@@ -463,4 +462,16 @@ fn the_outbox_does_not_overtake_the_records_of_a_node_that_was_left_out_unawares
 fn messages_that_a_waking_node_reads_late_expire() {
     replay_seed(331_796);
     replay_seed(338_111);
+}
+
+/// A node delivered stale commands, and lost power before it had resent the newest one.
+#[test]
+#[ignore = "slow"]
+fn valve_ends_on_newest_command_after_bridge_node_restarts() {
+    let faults = [
+        (Fault::Blackout, 0, 900..986),
+        (Fault::DiskHangs, 0, 977..1695),
+        (Fault::BootsWith(WrongTime::MonthAhead), 0, 1740..1811),
+    ];
+    replay(333_746, 2, &[Workload::Commands], &faults);
 }

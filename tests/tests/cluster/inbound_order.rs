@@ -4,38 +4,11 @@ use std::time::Duration;
 
 use primer_harness::{
     Broker, Client, eventually,
-    port::free_port,
-    program,
     ran::against,
     wire::{self, Publish, Version, prop},
 };
 
-use super::{
-    init::{add_user, site_with},
-    login::start,
-    place::Place,
-};
-use crate::cluster::fixture::Relay;
-
-/// Starts a pair whose nodes reach each other only through the relays.
-fn start_pair(places: &[Place; 2]) -> ([Broker; 2], [Relay; 2]) {
-    let ports = [free_port(), free_port()];
-    let relays = ports.map(Relay::to);
-    let [bind, advertise] =
-        [ports, [relays[0].port, relays[1].port]].map(|ports| ports.map(|port| format!("127.0.0.1:{port}")));
-    let cluster = |at: usize| format!("[cluster]\nbind = {:?}\nadvertise = [{:?}]\n", bind[at], advertise[at]);
-    let first = site_with(&places[0], &cluster(0));
-    let invitation = against(&first, "cluster invite --json").json();
-    let mut init = program::command();
-    init.args(["init", &places[1].path("."), "--join", invitation["join"].as_str().expect("an invitation")]);
-    init.env("PRIMER_CLUSTER__BIND", &bind[1]).env("PRIMER_CLUSTER__ADVERTISE", &advertise[1]);
-    assert!(init.output().expect("the program runs").status.success());
-    let config = places[1].read("primer.toml");
-    let second = start(&places[1], &format!("{}{}", config.split_once("[listeners").expect("listeners").0, cluster(1)));
-    add_user(&first, &["valve", "--permissions", "device"]).text();
-    eventually("both nodes have the user", || against(&second, "user ls").stdout.contains("valve"));
-    ([first, second], relays)
-}
+use super::site::Site;
 
 fn bridge_state(node: &Broker) -> String {
     let shown = against(node, "bridge show down --json");
@@ -47,7 +20,7 @@ fn bridge_state(node: &Broker) -> String {
 fn connect_valves(node: &Broker) -> [Client; 2] {
     [(Version::V5, true), (Version::V311, false)].map(|(version, is_clean)| {
         let id = format!("valve-{}-{is_clean}", node.port());
-        let connect = wire::connect(version, &id).clean(is_clean).user("valve").password(b"secret");
+        let connect = wire::connect(version, &id).clean(is_clean).user("app").password(b"secret");
         let mut valve = Client::open(node.addr(), &connect);
         assert_eq!(valve.subscribe("cmd/valve", 1), 1);
         valve
@@ -72,8 +45,8 @@ fn property<'m>(message: &'m Publish, name: &str) -> Option<&'m str> {
 #[test]
 #[ignore = "slow"]
 fn valves_end_on_newest_command_after_partition() {
-    let places = [Place::new(), Place::new()];
-    let (nodes, relays) = start_pair(&places);
+    let site = Site::start();
+    let nodes = &site.nodes;
     let remote = Broker::start();
     let mut cloud = Client::v5(remote.addr(), "cloud");
     // The long pause lets the test decide which side has the session.
@@ -81,7 +54,7 @@ fn valves_end_on_newest_command_after_partition() {
     eventually("the bridge is connected", || nodes.iter().all(|node| bridge_state(node) == "connected"));
     let mut valves = nodes.each_ref().map(connect_valves);
 
-    relays.iter().for_each(Relay::cut);
+    site.split();
     let states = || nodes.each_ref().map(bridge_state);
     eventually("one side has taken over the session", || {
         states().contains(&"connected".to_owned()) && states().contains(&"disconnected".to_owned())
@@ -97,7 +70,7 @@ fn valves_end_on_newest_command_after_partition() {
         // The remote resends a command whose acknowledgement it has missed.
         if first.text() == "old" { valve.recv() } else { first }
     });
-    relays.iter().for_each(Relay::heal);
+    site.heal();
 
     for (valve, first) in valves[1 - new_side].iter_mut().zip(old) {
         receive_until_settled(valve, vec![first]);
@@ -112,4 +85,18 @@ fn valves_end_on_newest_command_after_partition() {
     assert_eq!(property(resent, "primer-resent"), Some("true"));
     let _line = nodes[new_side].wait_for_line("resent the newest");
     eventually("the report names the topic", || against(&nodes[0], "cluster heals").stdout.contains("cmd/valve"));
+}
+
+/// A forged stamp would make consumers skip all real commands.
+#[test]
+#[ignore = "slow"]
+fn clients_cannot_forge_order_properties() {
+    let site = Site::start();
+    let mut valve = site.subscriber(0, "cmd/valve");
+    let names = ["primer-order", "unit", "primer-stale", "primer-resent"];
+    let forged = names.map(|name| prop::user_property(name, "99999999999999-000000000001-down"));
+    site.client(0).send(&wire::publish(Version::V5, "cmd/valve", b"open").props(&forged).build());
+    let received = valve.recv();
+    let kept: Vec<&str> = prop::user_properties(&received.props).into_iter().map(|(name, _)| name).collect();
+    assert_eq!(kept, ["unit"]);
 }
