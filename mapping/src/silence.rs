@@ -34,6 +34,10 @@ const REPORTED: &str = "~quiet/";
 /// Time after the start of an outage in which a rule may still be processing messages from before it, in milliseconds.
 const OUTAGE_BACKLOG_MS: u64 = 5_000;
 
+/// Time that is added to each paused timer when an outage ends, in milliseconds. The timer kept running until the outage
+/// was noticed, and the messages from the other node may take a while to reach the rule's queue.
+const OUTAGE_GRACE_MS: u64 = 30_000;
+
 /// Parameters of a silence rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Silence {
@@ -184,7 +188,7 @@ fn update_outages(state: &mut RuleState, nodes: &Reachability, now: CallOptions)
     let is_over = |outage: &Outage| !nodes.is_merging && !nodes.unreachable.contains(&outage.node);
     for outage in Outage::all(state).into_iter().filter(is_over) {
         state.remove(&Outage::key(outage.node));
-        let paused_ms = running_ms.saturating_sub(outage.since_running_ms);
+        let paused_ms = running_ms.saturating_sub(outage.since_running_ms).saturating_add(OUTAGE_GRACE_MS);
         let paused = heard(state).filter(|heard| heard.node.is_none_or(|node| node == outage.node));
         for key in paused.map(|heard| format!("{HEARD}{}", heard.topic)).collect::<Vec<_>>() {
             let mut last: Heard<'_> = minicbor::decode(state.get(&key)?).ok()?;

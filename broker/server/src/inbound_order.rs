@@ -187,9 +187,23 @@ pub(crate) struct InboundOrder(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     corrections: BTreeMap<Stream, Correction>,
-    /// Connection of the last message that each persistent session was sent from here.
-    sent: BTreeMap<(Stream, Arc<str>), u64>,
+    /// Last message that this node sent to each persistent session.
+    sent: BTreeMap<(Stream, Arc<str>), Sent>,
     last_stale_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Sent {
+    position: Position,
+    /// True if a broker was unreachable. The client may then have received this message and later ones there.
+    was_cut_off: bool,
+}
+
+impl Sent {
+    fn needs_correction(&self, newest: Position, is_cut_off: bool) -> bool {
+        self.position.connection_cluster_ms < newest.connection_cluster_ms
+            || self.was_cut_off && !is_cut_off && self.position < newest
+    }
 }
 
 impl InboundOrder {
@@ -247,9 +261,10 @@ impl InboundOrder {
             return;
         }
         let key = (stream, Arc::clone(client_id));
+        let was_cut_off = is_cut_off(node);
         let sent = &mut self.0.lock().sent;
         if sent.len() < INBOUND_SENT_MAX || sent.contains_key(&key) {
-            sent.insert(key, position.connection_cluster_ms);
+            sent.insert(key, Sent { position, was_cut_off });
         }
     }
 
@@ -290,15 +305,16 @@ impl InboundOrder {
         }
     }
 
-    /// Schedules corrections for the sessions whose last message is from an earlier connection than the newest.
+    /// Schedules corrections for the sessions that may have received newer messages before their last one.
     pub(crate) fn check_sessions(&self, node: &Node, now_ms: u64) {
         let streams: BTreeSet<Stream> = self.0.lock().sent.keys().map(|(stream, _)| stream.clone()).collect();
+        let is_cut_off = is_cut_off(node);
         for stream in streams {
             let Some(Newest { position: newest, .. }) = stream.newest(node) else { continue };
             let State { corrections, sent, .. } = &mut *self.0.lock();
             let of_stream =
                 sent.range((stream.clone(), Arc::from(""))..).take_while(|((other, _), _)| *other == stream);
-            let behind = of_stream.filter(|(_, connection)| **connection < newest.connection_cluster_ms);
+            let behind = of_stream.filter(|(_, sent)| sent.needs_correction(newest, is_cut_off));
             for key in behind.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
                 sent.remove(&key);
                 let empty = Correction { sessions: Some(BTreeSet::new()), active_ms: now_ms, newest };
@@ -353,6 +369,10 @@ impl InboundOrder {
 /// Returns true while a member is unreachable, and for a minute afterward.
 pub(crate) fn is_disrupted(node: &Node) -> bool {
     node.cluster().is_some_and(|cluster| !cluster.is_whole())
+}
+
+fn is_cut_off(node: &Node) -> bool {
+    node.cluster().is_some_and(|cluster| cluster.membership().lacks_brokers())
 }
 
 /// Returns the streams on which more than one node has received messages during the current disruption.

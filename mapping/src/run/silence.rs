@@ -124,12 +124,13 @@ impl Watch {
 fn reachability(shared: &Shared) -> Reachability {
     let Some(cluster) = shared.node.cluster() else { return Reachability::default() };
     let membership = cluster.membership();
+    // A merge counts as an outage, because this node may not have recorded the one that preceded it.
+    let is_merging = cluster.has_backlog() || membership.is_merging(shared.node.backend().clock().now_ms());
     let other_brokers = membership.members().iter().skip(1).filter(|member| member.has_clients());
-    let unreachable = other_brokers.filter(|member| !member.is_steady || member.is_slow);
-    Reachability {
-        unreachable: unreachable.map(|member| member.candidate.node.0).collect(),
-        is_merging: membership.is_merging(shared.node.backend().clock().now_ms()),
-    }
+    // A node whose disk has failed or hangs cannot hand over the messages that it has already accepted.
+    let unreachable = other_brokers
+        .filter(|member| is_merging || !member.is_steady || member.is_slow || member.candidate.is_unwritable);
+    Reachability { unreachable: unreachable.map(|member| member.candidate.node.0).collect(), is_merging }
 }
 
 /// Calls the rule for topics that are due and commits the results. Returns the time until the next check.

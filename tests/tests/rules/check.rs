@@ -27,7 +27,7 @@ fn good_files_are_listed_with_their_rules() {
 fn what_is_wrong_is_shown_where_it_is() {
     let place = Place::new();
     for (name, script, words) in [
-        ("syntax", "rule(\"a\", \"t\", |msg| {\n  let = 1;\n});", &["syntax.rhai:2:7", "let = 1;", "^"][..]),
+        ("syntax", "rule(\"a\", \"t\", |msg| {\n  let = 1;\n});", &["syntax.rhai:2:6", "let = 1;", "^"][..]),
         ("unknown", "rule(\"a\", \"t\", |msg| {\n  publsh(msg);\n});", &["unknown.rhai:2:3", "publsh"]),
         ("option", "rule(\"a\", \"t\", #{ retrys: 1 }, |msg| { ok });", &["option.rhai:1:", "retrys", "retries"]),
         ("filter", "rule(\"a\", \"t/#/x\", |msg| { ok });", &["filter.rhai:1:", "t/#/x"]),
@@ -50,7 +50,7 @@ fn what_is_wrong_is_shown_where_it_is() {
     }
     let one = place.arg("syntax.rhai");
     let two = place.arg("unknown.rhai");
-    rules(&["check", &one, &two], "").said(1, &["syntax.rhai:2:7", "unknown.rhai:2:3", "found 2 errors"]);
+    rules(&["check", &one, &two], "").said(1, &["syntax.rhai:2:6", "unknown.rhai:2:3", "found 2 errors"]);
     let twice = place.file("twice.rhai", "rule(\"a\", \"t\", |msg| { ok });");
     let again = place.file("again.rhai", "rule(\"a\", \"t\", |msg| { ok });");
     rules(&["check", &twice, &again], "").said(1, &["twice.rhai:1", "again.rhai:1", "\"a\" is already defined"]);

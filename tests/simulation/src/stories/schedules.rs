@@ -475,3 +475,18 @@ fn valve_ends_on_newest_command_after_bridge_node_restarts() {
     ];
     replay(333_746, 2, &[Workload::Commands], &faults);
 }
+
+/// A valve changed sides, received an old command again as a redelivery, and ended on it.
+#[test]
+#[ignore = "slow"]
+fn valve_ends_on_newest_command_after_redelivery_on_other_side() {
+    replay_seed(900_018);
+}
+
+/// Timers resumed with too little time left, before the other node's readings had reached the rule.
+#[test]
+#[ignore = "slow"]
+fn silence_rule_waits_for_readings_after_slow_merge() {
+    replay_seed(67);
+    replay_seed(1_900_091);
+}

@@ -37,18 +37,19 @@ fn waits(sick: usize, fall_ill: Illness) -> Vec<u64> {
 #[ignore = "slow"]
 fn a_sick_node_delays_the_clients_of_the_others_only_at_first() {
     const FULL: Fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
-    let ills: [(&str, Illness); 3] = [
-        ("cut off", World::cut_off),
-        ("full disk", |world, at| world.machines[at].disk.set_fault(Some(FULL))),
-        ("stuck disk", |world, at| world.machines[at].set_disk_hangs(true)),
+    let ills: [(&str, Illness, u64); 3] = [
+        ("cut off", World::cut_off, 2 * SECOND),
+        ("full disk", |world, at| world.machines[at].disk.set_fault(Some(FULL)), 2 * SECOND),
+        // Publishers wait for the follower's sync until its disk counts as hung, which takes 3 s.
+        ("stuck disk", |world, at| world.machines[at].set_disk_hangs(true), 4 * SECOND),
     ];
     let mut has_hit_the_follower = false;
-    for (name, fall_ill) in ills {
+    for (name, fall_ill, pause_max) in ills {
         // One of the two nodes is the follower.
         for sick in [1, 2] {
             let waits = waits(sick, fall_ill);
             let long: Vec<u64> = waits.iter().copied().filter(|steps| *steps > SECOND / 2).collect();
-            assert!(long.len() <= 1 && long.iter().all(|steps| *steps < 2 * SECOND), "{name}, node {sick}: {waits:?}");
+            assert!(long.len() <= 1 && long.iter().all(|steps| *steps < pause_max), "{name}, node {sick}: {waits:?}");
             has_hit_the_follower |= !long.is_empty();
         }
     }
