@@ -183,8 +183,8 @@ fn outage_pauses_timers_of_unreachable_node_only() {
     assert!(has_paused_topics(&state));
     track(&mut state, 64, &[], false);
     assert!(!has_paused_topics(&state));
-    assert_eq!(told(rule, &mut state, 69), Vec::<String>::new(), "four minutes had passed before the outage");
-    assert_eq!(told(rule, &mut state, 70), ["x t/there", "x t/unknown"]);
+    assert_eq!(told(rule, &mut state, 70), Vec::<String>::new(), "six minutes were left, plus 30 s of grace");
+    assert_eq!(told(rule, &mut state, 71), ["x t/there", "x t/unknown"]);
 }
 
 #[test]
