@@ -9,7 +9,7 @@ use crate::sim::{
 fn record(from: u64, steps: usize, profile: &Profile) -> (Vec<Op>, Driver) {
     let disk = SimDisk::new().record();
     let mut driver = Driver::new(&disk, &small());
-    let mut random = Random(from);
+    let mut random = Random::new(from);
     for step in 0..steps {
         driver.random_step(&mut random, profile);
         assert!(driver.submit(), "step {step}: {:?}", driver.store.stats());
@@ -58,13 +58,13 @@ fn crash_points_of_a_long_workload_keep_what_was_durable() {
     let stats = driver.store.stats();
     assert!(stats.cleaned_bytes > 0, "nothing was cleaned: {stats:?}");
     let mut crashes = Crashes::default();
-    let mut random = Random(seed(99));
+    let mut random = Random::new(seed(99));
     let mut cuts = 0;
     for (at, op) in log.iter().enumerate() {
         let is_special = !matches!(op, Op::Write { .. } | Op::Submitted(_) | Op::Durable(_) | Op::Sync { .. });
         if is_special || random.below(90) == 0 {
             cuts += 1;
-            let fate = random.next();
+            let fate = random.next_u64();
             let says = format!("before operation {at} of {} ({cuts} cuts), fate {fate}", log.len());
             check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &says);
         }

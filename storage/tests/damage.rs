@@ -54,7 +54,7 @@ fn assert_lasting(store: Store, found: &Found, disk: &SimDisk, says: &str) {
 fn a_flipped_bit_costs_one_block_at_most() {
     let (driver, folder) = small_store(6);
     let name = folder.segments()[0].clone();
-    let mut random = Random(1);
+    let mut random = Random::new(1);
     let mut lost_of_all = 0;
     let mut queueless = 0;
     let pages = folder.clone().file(&name).len() / 4096;

@@ -26,7 +26,7 @@ fn run_with_fault(fault: Fault, seed: u64) {
     let says = format!("{fault:?}, seed {seed}");
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     for _ in 0..4 {
         driver.random_step(&mut random, &PROFILE);
         assert!(driver.submit(), "{says}");
@@ -82,12 +82,12 @@ fn load_all(driver: &Driver) -> Vec<String> {
 #[ignore = "slow"]
 fn the_store_comes_back_after_a_fault_with_all_that_was_durable() {
     let mut cases = Vec::new();
-    let mut random = Random(seed(3));
+    let mut random = Random::new(seed(3));
     for what in [What::Write, What::Sync, What::SetLen, What::Names, What::Any, What::Read] {
         for error in [Error::Eio, Error::NoSpace] {
             for times in [1, 2, 25, u64::MAX] {
                 let after = random.below(if what == What::Write { 60 } else { 6 });
-                cases.push((Fault { what, after, times, error }, random.next()));
+                cases.push((Fault { what, after, times, error }, random.next_u64()));
             }
         }
     }
@@ -109,7 +109,7 @@ fn the_store_comes_back_after_a_fault_with_all_that_was_durable() {
 fn a_crash_during_a_fault_keeps_what_was_durable() {
     let first = seed(0);
     for seed in first..first + 12 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let disk = SimDisk::new().record();
         let mut driver = Driver::new(&disk, &small());
         let what = [What::Write, What::Sync, What::Names, What::Any][seed as usize % 4];
@@ -144,7 +144,7 @@ fn a_crash_during_a_fault_keeps_what_was_durable() {
 fn a_sync_that_failed_is_not_made_up_for_in_the_same_file() {
     let first = seed(0);
     for seed in first..first + 60 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let disk = SimDisk::new().record();
         let mut driver = Driver::new(&disk, &small());
         let faults = 1 + random.below(3);
@@ -177,7 +177,7 @@ fn a_sync_that_failed_is_not_made_up_for_in_the_same_file() {
 fn a_fault_while_opening_costs_nothing() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
-    let mut random = Random(5);
+    let mut random = Random::new(5);
     for _ in 0..6 {
         driver.random_step(&mut random, &PROFILE);
         assert!(driver.submit());
@@ -221,7 +221,7 @@ fn lying_syncs_never_make_wrong_content() {
     for seed in 0..10 {
         let disk = SimDisk::new().record();
         let mut driver = Driver::new(&disk, &small());
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         for step in 0..10 {
             disk.set_lies(step > 2);
             driver.random_step(&mut random, &PROFILE);
@@ -243,7 +243,7 @@ fn bits_that_flip_while_it_runs_never_make_wrong_content() {
     for seed in 0..12 {
         let disk = SimDisk::new();
         let mut driver = Driver::new(&disk, &small());
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         for _ in 0..6 {
             driver.random_step(&mut random, &PROFILE);
             assert!(driver.submit());

@@ -154,7 +154,7 @@ impl Owner {
 }
 
 fn run(seed: u64) {
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     // With the large budget, one segment holds all messages.
     let budget_bytes = [small().budget_bytes, 1 << 30][random.below(2) as usize];
     let pages = 720 + random.below(1_200) as usize;

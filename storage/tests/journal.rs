@@ -44,7 +44,7 @@ fn reopen(folder: Folder) -> Found {
 /// Runs a workload in which half of the commits are not synced.
 fn record(from: u64, steps: usize) -> Driver {
     let mut driver = Driver::without_threads(&SimDisk::new().record(), &small());
-    let mut random = Random(from);
+    let mut random = Random::new(from);
     for _ in 0..steps {
         driver.random_step(&mut random, &SMALL);
         assert!(if random.below(2) == 0 { driver.submit() } else { driver.commit(Store::write) });
@@ -66,13 +66,13 @@ fn a_power_cut_at_any_point_of_two_laps_keeps_what_was_durable() {
     let laps = log[begin..].iter().filter(|op| matches!(op, Op::Write { file, offset: 0, .. } if *file == journal));
     assert!(laps.count() >= 3, "the ring has wrapped twice");
     let mut crashes = Crashes::default();
-    let mut random = Random(seed(2));
+    let mut random = Random::new(seed(2));
     let mut cuts = 0;
     for (at, op) in log.iter().enumerate() {
         // Before a sync, the most writes are open. All syncs of checkpoints are tried.
         let is_checkpoint = matches!(op, Op::Sync { file } if *file != journal);
         if is_checkpoint || random.below(if matches!(op, Op::Sync { .. }) { 2 } else { 20 }) == 0 {
-            let fate = random.next();
+            let fate = random.next_u64();
             let says = format!("before operation {at}");
             check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &says);
             cuts += 1;
@@ -185,7 +185,7 @@ fn the_journal_outlives_a_damaged_segment() {
 fn faults_between_unsynced_commits_lose_nothing_that_was_durable() {
     for seed in seed(0)..seed(0) + 60 {
         let mut driver = record(seed, 20);
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         for _ in 0..3 {
             let what = [What::Write, What::Sync, What::Names, What::Any][random.below(4) as usize];
             let error = [Error::Eio, Error::NoSpace][random.below(2) as usize];

@@ -190,7 +190,7 @@ fn crash_points_among_many_short_segments_keep_what_was_durable() {
     let profile = Profile { messages: 40, bytes: 600, long_in: 150, long_bytes: 20_000, backlog: 150 };
     let disk = SimDisk::new().record();
     let mut driver = Driver::without_threads(&disk, &Options { rotation_bytes: 96 << 10, ..small() });
-    let mut random = Random(seed(3));
+    let mut random = Random::new(seed(3));
     for _ in 0..60 {
         driver.random_step(&mut random, &profile);
         assert!(driver.submit());
@@ -202,7 +202,7 @@ fn crash_points_among_many_short_segments_keep_what_was_durable() {
     let mut crashes = Crashes::default();
     for (at, op) in log.iter().enumerate() {
         if !matches!(op, Op::Write { .. }) {
-            let fate = random.next();
+            let fate = random.next_u64();
             let says = format!("before operation {at} of {}, fate {fate}", log.len());
             check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &says);
         }

@@ -33,7 +33,7 @@ struct Recorded {
 
 async fn record(from: u64, steps: u64) -> Recorded {
     let disk = SimDisk::new().record();
-    let mut random = Random(from);
+    let mut random = Random::new(from);
     let mut published = 0;
     let mut node = on(&disk).await;
     for incarnation in 0..2 {
@@ -104,11 +104,11 @@ async fn outputs_are_there_once_wherever_the_process_ends() {
         let from = seed(90 + incarnation);
         let Recorded { log, published } = record(from, 40).await;
         let mut crashes = Crashes::default();
-        let mut random = Random(from);
+        let mut random = Random::new(from);
         for (at, op) in log.iter().enumerate() {
             if random.below(8) == 0 {
                 cuts += 1;
-                let fate = random.next();
+                let fate = random.next_u64();
                 let says = format!("seed {from}, before operation {at} of {}, fate {fate}", log.len());
                 check(crashes.cut(fate), crashes.durable, &says).await;
             }

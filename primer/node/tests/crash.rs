@@ -125,7 +125,7 @@ async fn record(from: u64, steps: usize) -> (Vec<Op>, Incarnation) {
     let (jobs, consumers) = consume(&node);
     let begun = Vec::new();
     let confirmed = Vec::new();
-    let random = Random(from);
+    let random = Random::new(from);
     let mut incarnation = Incarnation { disk: disk.clone(), jobs, consumers, begun, confirmed, random, next: 0 };
     for step in 0..steps {
         if step == steps / 2 {
@@ -223,12 +223,12 @@ async fn what_was_confirmed_holds_after_a_crash_anywhere() {
         let from = seed(40 + incarnation);
         let (log, incarnation) = record(from, 240).await;
         let mut crashes = Crashes::default();
-        let mut random = Random(from);
+        let mut random = Random::new(from);
         assert!(incarnation.confirmed.len() > 100, "little happened");
         for (at, op) in log.iter().enumerate() {
             if random.below(12) == 0 {
                 cuts += 1;
-                let fate = random.next();
+                let fate = random.next_u64();
                 let says = format!("seed {from}, before operation {at} of {}, fate {fate}", log.len());
                 let begun = &incarnation.begun[..crashes.submitted];
                 let confirmed = &incarnation.confirmed[..crashes.durable];
@@ -274,13 +274,13 @@ async fn what_makes_room_is_in_one_of_two_places() {
         node.shutdown(Duration::ZERO).await;
     }
     let mut crashes = Crashes::default();
-    let mut random = Random(seed(3));
+    let mut random = Random::new(seed(3));
     let mut dead_seen = 0;
     let log = disk.log();
     for (at, op) in log.iter().enumerate() {
         if random.below(6) == 0 {
             let says = format!("before operation {at} of {}", log.len());
-            let node = open(&SimDisk::of(crashes.cut(random.next()))).await;
+            let node = open(&SimDisk::of(crashes.cut(random.next_u64()))).await;
             let all = match node.find_queue("jobs") {
                 Some(jobs) => drain(&jobs, "any").await,
                 None => Vec::new(),

@@ -69,7 +69,7 @@ struct Recorded {
 async fn record(from: u64, steps: usize) -> Recorded {
     let disk = SimDisk::new().record();
     let mut node = open(&disk).await;
-    let mut random = Random(from);
+    let mut random = Random::new(from);
     let mut pushed = Vec::new();
     let mut number = 0;
     for incarnation in 0..2 {
@@ -134,11 +134,11 @@ async fn a_crash_anywhere_leaves_each_message_before_or_behind_a_transaction() {
         let from = seed(70 + incarnation);
         let Recorded { log, pushed } = record(from, 120).await;
         let mut crashes = Crashes::default();
-        let mut random = Random(from);
+        let mut random = Random::new(from);
         for (at, op) in log.iter().enumerate() {
             if random.below(10) == 0 {
                 cuts += 1;
-                let fate = random.next();
+                let fate = random.next_u64();
                 let says = format!("seed {from}, before operation {at} of {}, fate {fate}", log.len());
                 processed += check(crashes.cut(fate), &pushed[..crashes.durable], &says).await;
             }
@@ -414,10 +414,10 @@ async fn what_comes_of_a_message_is_not_there_without_it() {
         let log = disk.log();
         node.shutdown(Duration::ZERO).await;
         let mut crashes = Crashes::default();
-        let mut random = Random(seed(60 + incarnation));
+        let mut random = Random::new(seed(60 + incarnation));
         for (at, op) in log.iter().enumerate() {
             if random.below(12) == 0 {
-                let node = open(&SimDisk::of(crashes.cut(random.next()))).await;
+                let node = open(&SimDisk::of(crashes.cut(random.next_u64()))).await;
                 let far = drain(&node, "far", "rule").await;
                 let left = drain(&node, "left", "rule").await;
                 let rest = drain(&node, "in", "rule").await;

@@ -294,25 +294,21 @@ mod tests {
         let before = model.clone();
         let inner = Arc::new(inner);
         let overlay = Overlay::new(Some(Box::new(Borrowed(Arc::clone(&inner)))), Arc::default()).unwrap();
-        let mut seed = 7_u64;
-        let mut next = |below: u64| {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (seed >> 33) % below
-        };
+        let mut random = primer_random::Random::new(7);
         for step in 0..2_000_u32 {
-            let offset = next(model.len() as u64) as usize;
+            let offset = random.below(model.len() as u64) as usize;
             if step % 50 == 0 {
-                let len = 1 + next(30_000) as usize;
+                let len = 1 + random.below(30_000) as usize;
                 overlay.set_len(len as u64).unwrap();
                 model.resize(len, 0);
             } else if step % 2 == 0 {
-                let len = (next(9_000) as usize).min(model.len() - offset);
+                let len = (random.below(9_000) as usize).min(model.len() - offset);
                 let data = vec![step as u8; len];
                 overlay.write(offset as u64, &data).unwrap();
                 model[offset..offset + len].copy_from_slice(&data);
             }
-            let offset = next(model.len() as u64) as usize;
-            let len = (next(9_000) as usize).min(model.len() - offset);
+            let offset = random.below(model.len() as u64) as usize;
+            let len = (random.below(9_000) as usize).min(model.len() - offset);
             let mut out = vec![1; len];
             overlay.read(offset as u64, &mut out).unwrap();
             assert_eq!(out, model[offset..offset + len], "step {step}");

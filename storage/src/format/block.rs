@@ -227,14 +227,13 @@ mod tests {
         #[test]
         fn rows_come_back(shapes in prop::collection::vec((1..300_u64, 0..1_200_usize, 0..8_u8), 0..120)) {
             let seal = Seal::new(5);
-            let mut random = 1_u64;
+            let mut random = primer_random::Random::new(1);
             let mut sequence = 0;
             let mut rows = Rows::new();
             for (distance, len, shape) in shapes {
                 sequence += distance;
                 let mut byte = || {
-                    random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                    if shape % 2 == 0 { (random >> 56) as u8 } else { shape }
+                    if shape % 2 == 0 { random.byte() } else { shape }
                 };
                 let body: Vec<u8> = (0..len).map(|_| byte()).collect();
                 let kind = [Kind::Commit, Kind::Delta].get(usize::from(shape)).copied().unwrap_or(Kind::Message);

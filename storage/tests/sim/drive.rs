@@ -60,8 +60,8 @@ pub type What = Result<(u64, usize), String>;
 pub fn content(identity: u64, len: usize) -> Vec<u8> {
     let mut bytes = vec![identity as u8 ^ 0x5A; len.max(8)];
     if len < 1_000 {
-        let mut random = Random(identity);
-        bytes.chunks_mut(8).for_each(|some| some.copy_from_slice(&random.next().to_le_bytes()[..some.len()]));
+        let mut random = Random::new(identity);
+        bytes.chunks_mut(8).for_each(|some| some.copy_from_slice(&random.next_u64().to_le_bytes()[..some.len()]));
     }
     bytes[..8].copy_from_slice(&identity.to_le_bytes());
     bytes
@@ -490,7 +490,7 @@ impl Driver {
         }
         let id = ids[random.below(ids.len() as u64) as usize];
         let key = [random.below(5) as u8];
-        if random.below(4) == 0 { self.remove(id, &key) } else { self.put(id, &key, &random.next().to_le_bytes()) }
+        if random.below(4) == 0 { self.remove(id, &key) } else { self.put(id, &key, &random.next_u64().to_le_bytes()) }
     }
 }
 

@@ -18,32 +18,15 @@ use std::{
 };
 
 use parking_lot::{Condvar, Mutex};
+pub use primer_random::Random;
 use primer_storage::Disk;
 use redb::{BackendError, StorageBackend};
 
 use file::Pages;
 
-/// Random number generator. The same seed gives the same test.
-#[derive(Debug, Clone)]
-pub struct Random(pub u64);
-
 /// Returns the seed from `PRIMER_SEED`, or the usual one.
 pub fn seed(usual: u64) -> u64 {
     std::env::var("PRIMER_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(usual)
-}
-
-impl Random {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    pub fn below(&mut self, end: u64) -> u64 {
-        self.next() % end.max(1)
-    }
 }
 
 /// Entry of the log: an operation on the disk, or a mark of the test.
@@ -516,7 +499,7 @@ impl Crashes {
     /// seed 1 keeps all. Other seeds choose at random.
     pub fn cut(&self, seed: u64) -> Folder {
         let mut folder = self.sure.clone();
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         // Some crashes lose few operations, others many.
         let lost_of_16 = match seed {
             0 => 16,

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use crate::sim::Random;
+use primer_random::Random;
 
 /// One stream of random numbers.
 #[derive(Debug, Clone)]
@@ -12,12 +12,12 @@ pub(crate) struct Dice(Random);
 impl Dice {
     /// Returns the stream of a seed for the part with this name.
     pub(crate) fn new(seed: u64, part: &str) -> Self {
-        let mix = |state: u64, byte: u8| Random(state ^ u64::from(byte)).next();
-        Self(Random(part.bytes().fold(Random(seed).next(), mix)))
+        let mix = |state: u64, byte: u8| Random::new(state ^ u64::from(byte)).next_u64();
+        Self(Random::new(part.bytes().fold(Random::new(seed).next_u64(), mix)))
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        self.0.next()
+        self.0.next_u64()
     }
 
     pub(crate) fn below(&mut self, end: u64) -> u64 {

@@ -142,7 +142,7 @@ const REWRITTEN: [&str; 4] = ["password", "secret", "topic", "file"];
 
 /// Returns a random file, and the header and setting names of each of its tables.
 fn generate(seed: u64) -> (String, Vec<(String, Vec<&'static str>)>) {
-    let mut random = crate::durable::killing::random::Random::new(seed);
+    let mut random = primer_random::Random::new(seed);
     let mut file = format!("[require]\nlogin = {}\nacl = {}\n", random.below(2) == 0, random.below(2) == 0);
     let mut tables = Vec::new();
     // The first seeds set everything, and use each alternative in turn.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use primer_harness::wire::{self, Ack, Version, connect, prop, publish};
 use primer_harness::{Broker, Packet, Raw, ScratchDir, raw::Received};
+use primer_random::Random;
 
 use crate::greedy::neighbour::{Neighbour, assert_idle};
 
@@ -38,22 +39,6 @@ const TOPICS: [&str; 10] = [
     "a/1/2/3",
 ];
 
-/// Pseudo-random numbers from a seed (xorshift).
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        usize::try_from(self.0 >> 33).expect("31 bits") % limit
-    }
-
-    fn one_in(&mut self, chances: usize) -> bool {
-        self.below(chances) == 0
-    }
-}
-
 fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
@@ -65,13 +50,13 @@ fn open(broker: &Broker, random: &mut Random, name: usize) -> Raw {
     client.stream().set_write_timeout(Some(Duration::from_secs(1))).expect("a limit on writes");
     let mut packet = connect(Version::V5, &format!("client-{name}")).clean(random.one_in(4));
     if !random.one_in(4) {
-        packet = packet.session_expiry(u32::try_from(random.below(3)).expect("small") * 50);
+        packet = packet.session_expiry(u32::try_from(random.index(3)).expect("small") * 50);
     }
     if random.one_in(3) {
-        packet = packet.props(&[prop::receive_maximum(u16::try_from(1 + random.below(20)).expect("small"))]);
+        packet = packet.props(&[prop::receive_maximum(u16::try_from(1 + random.index(20)).expect("small"))]);
     }
     if random.one_in(3) {
-        packet = packet.will(wire::Will::new("a/b", &vec![b'w'; random.below(3_000)]).qos(1));
+        packet = packet.will(wire::Will::new("a/b", &vec![b'w'; random.index(3_000)]).qos(1));
     }
     // The broker may have closed the connection.
     let _ = client.try_send(&packet.build());
@@ -80,14 +65,14 @@ fn open(broker: &Broker, random: &mut Random, name: usize) -> Raw {
 
 /// Returns one packet of a random kind.
 fn act(random: &mut Random, pid: u16) -> Vec<u8> {
-    let qos = u8::try_from(random.below(3)).expect("0 to 2");
-    match random.below(10) {
-        0 => wire::subscribe(Version::V5, pid, &[(FILTERS[random.below(FILTERS.len())], qos)]),
-        1 if random.one_in(3) => wire::unsubscribe(Version::V5, pid, &[FILTERS[random.below(FILTERS.len())]]),
+    let qos = u8::try_from(random.index(3)).expect("0 to 2");
+    match random.index(10) {
+        0 => wire::subscribe(Version::V5, pid, &[(FILTERS[random.index(FILTERS.len())], qos)]),
+        1 if random.one_in(3) => wire::unsubscribe(Version::V5, pid, &[FILTERS[random.index(FILTERS.len())]]),
         2 => wire::pingreq(),
         _ => {
-            let len = if random.one_in(10) { random.below(60_000) } else { random.below(200) };
-            let mut packet = publish(Version::V5, TOPICS[random.below(TOPICS.len())], &vec![b'x'; len]);
+            let len = if random.one_in(10) { random.index(60_000) } else { random.index(200) };
+            let mut packet = publish(Version::V5, TOPICS[random.index(TOPICS.len())], &vec![b'x'; len]);
             if qos > 0 {
                 packet = packet.qos(qos, pid);
             }
@@ -126,18 +111,18 @@ fn answer(client: &mut Raw, random: &mut Random) -> bool {
 fn run(args: &[&str], seed: u64) {
     let mut broker = Broker::with_args(args);
     let neighbour = Neighbour::that_pings(&broker);
-    let mut random = Random(seed | 1);
+    let mut random = Random::new(seed);
     let mut clients: Vec<Option<Raw>> = (0..CLIENTS).map(|_| None).collect();
     let end = Instant::now() + Duration::from_secs(number("PRIMER_SECONDS", 30));
     let mut pid = 0;
     while Instant::now() < end {
-        let name = random.below(CLIENTS);
+        let name = random.index(CLIENTS);
         let Some(client) = &mut clients[name] else {
             clients[name] = Some(open(&broker, &mut random, name));
             continue;
         };
         pid = pid % 1_000 + 1;
-        let packets: Vec<u8> = (0..1 + random.below(8)).flat_map(|n| act(&mut random, pid * 10 + n as u16)).collect();
+        let packets: Vec<u8> = (0..1 + random.index(8)).flat_map(|n| act(&mut random, pid * 10 + n as u16)).collect();
         let is_open = client.try_send(&packets).is_ok() && (random.one_in(4) || answer(client, &mut random));
         if !is_open || random.one_in(60) {
             clients[name] = None; // connection lost without a DISCONNECT

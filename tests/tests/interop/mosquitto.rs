@@ -239,14 +239,7 @@ fn a_request_is_answered_through_its_response_topic() {
 
 /// Returns pseudo-random bytes, which are not text.
 fn noise(length: usize) -> Vec<u8> {
-    let mut state = 0x2545_f491_u32;
-    let next = || {
-        state ^= state << 13;
-        state ^= state >> 17;
-        state ^= state << 5;
-        state.to_le_bytes()[1]
-    };
-    std::iter::repeat_with(next).take(length).collect()
+    primer_random::Random::new(1).bytes(length)
 }
 
 fn a_large_payload_comes_back(version: &str, qos: &str, megabytes: usize) {

@@ -115,10 +115,9 @@ fn outputs_are_there_once_after_kills() {
             let acknowledged = &acknowledged;
             scope.spawn(move || publish(addr, id, is_over, acknowledged));
         }
-        let mut random = seed;
+        let mut random = primer_random::Random::new(seed);
         for _ in 0..rounds {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            std::thread::sleep(Duration::from_millis(60 + (random >> 33) % 250));
+            std::thread::sleep(Duration::from_millis(60 + random.below(250)));
             broker.restart();
         }
         is_over.store(true, Ordering::Relaxed);

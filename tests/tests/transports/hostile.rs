@@ -100,21 +100,12 @@ fn slow_bytes_do_not_help() {
 fn noise_is_closed_on_every_transport() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(CONFIG);
-    let mut state = 0x2545_f491_4f6c_dd1d_u64;
-    let mut noise = |length: usize| -> Vec<u8> {
-        let mut byte = || {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            (state >> 32) as u8
-        };
-        (0..length).map(|_| byte()).collect()
-    };
+    let mut random = primer_random::Random::new(1);
     for (name, address, _) in beginnings(&broker) {
         for length in [1, 2, 7, 100, 20_000] {
             let mut stream = TcpStream::connect(address).unwrap();
             // The broker may have closed the connection.
-            let _ = stream.write_all(&noise(length));
+            let _ = stream.write_all(&random.bytes(length));
             assert!(closes(&mut stream, TIMEOUT), "{name}: {length} bytes");
         }
     }

@@ -31,13 +31,12 @@ fn of_1000_jobs_exactly_the_five_that_crash_their_workers_become_dead_letters() 
     site.until("all workers have started", || site.queue("jobs")["consumers"] == workers.len());
     site.publish("$queue/jobs", (0..JOBS).map(|n| format!("{n} 100{}", if BAD.contains(&n) { " crash" } else { "" })));
 
-    let mut random = seed;
+    let mut random = primer_random::Random::new(seed);
     let mut kills = 0;
     let mut kill_at = Instant::now();
     site.until("the queue is empty", || {
         if Instant::now() >= kill_at {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            let victim = (random >> 33) as usize % workers.len();
+            let victim = random.index(workers.len());
             workers[victim] = hire(victim);
             kills += 1;
             kill_at = Instant::now() + KILL_INTERVAL;

@@ -76,6 +76,7 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-simulation", These(&[])),
     // The harness cross-checks Primer's codec, so it must not share code with Primer.
     ("primer-harness", These(&["primer-scratch"])),
+    ("primer-random", These(&[])),
     ("primer-scratch", These(&[])),
     ("xtask", These(&[])),
 ];

@@ -163,19 +163,18 @@ mod tests {
             let mut table = ByPacketId::default();
             let mut model: BTreeMap<PacketId, u64> = BTreeMap::new();
             let mut last = u16::try_from(60_000 + seed).unwrap();
-            let mut random = seed;
+            let mut random = primer_random::Random::new(seed);
             for turn in 0..300_000_u64 {
-                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                if model.len() < window && random >> 62 > 0 {
+                if model.len() < window && !random.one_in(4) {
                     let packet_id = next(&table, &mut last);
                     table.insert(packet_id, turn);
                     assert_eq!(model.insert(packet_id, turn), None, "{packet_id} was in use");
                 }
                 // Mostly ends the oldest exchange and sometimes a random one; one exchange in a thousand never ends.
-                let from = if random >> 59 & 7 == 0 { u16::try_from(random >> 40 & 0xFFFF).unwrap() } else { 0 };
+                let from = if random.one_in(8) { u16::try_from(random.below(1 << 16)).unwrap() } else { 0 };
                 let ends = id(from.max(1));
                 let ends = model.range(ends..).map(|(id, turn)| (*id, *turn)).find(|(_, turn)| turn % 1000 != 7);
-                if let Some((packet_id, turn)) = ends.filter(|_| random >> 57 & 3 > 0) {
+                if let Some((packet_id, turn)) = ends.filter(|_| !random.one_in(4)) {
                     assert_eq!(table.get_mut(packet_id).copied(), Some(turn));
                     assert_eq!((table.remove(packet_id), table.remove(packet_id)), (Some(turn), None));
                     model.remove(&packet_id);

@@ -3,6 +3,8 @@
 
 #![expect(clippy::disallowed_methods, reason = "the corpus is files; the crate under test reads none")]
 
+use primer_random::Random;
+
 use crate::{
     generate::{Sample, Source, VERSIONS, kinds},
     targets,
@@ -15,50 +17,24 @@ use std::{env, fs, path::PathBuf};
 
 const MUTATIONS: usize = 30_000;
 
-/// SplitMix64 generator with a fixed seed, so that every run has the same inputs.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.next() % u64::try_from(bound).unwrap()).unwrap()
-    }
-
-    fn byte(&mut self) -> u8 {
-        let [byte, ..] = self.next().to_le_bytes();
-        byte
-    }
-
-    fn bytes(&mut self, len: usize) -> Vec<u8> {
-        (0..len).map(|_| self.byte()).collect()
-    }
-
-    /// Applies one to four small changes: flips a bit, replaces a byte, or removes, repeats or truncates a part.
-    fn mutate(&mut self, bytes: &mut Vec<u8>) {
-        for _ in 0..=self.below(4) {
-            if bytes.is_empty() {
-                return;
+/// Applies one to four small changes: flips a bit, replaces a byte, or removes, repeats or truncates a part.
+fn mutate(random: &mut Random, bytes: &mut Vec<u8>) {
+    for _ in 0..=random.index(4) {
+        if bytes.is_empty() {
+            return;
+        }
+        let at = random.index(bytes.len());
+        let len = random.index(8).min(bytes.len() - at);
+        match random.index(6) {
+            0 => bytes[at] ^= 1 << random.index(8),
+            1 => bytes[at] = random.byte(),
+            2 => bytes[at] = [0x00, 0x7F, 0x80, 0xFF][random.index(4)],
+            3 => drop(bytes.drain(at..at + len)),
+            4 => {
+                let piece = bytes[at..at + len].to_vec();
+                bytes.splice(at..at, piece);
             }
-            let at = self.below(bytes.len());
-            let len = self.below(8).min(bytes.len() - at);
-            match self.below(6) {
-                0 => bytes[at] ^= 1 << self.below(8),
-                1 => bytes[at] = self.byte(),
-                2 => bytes[at] = [0x00, 0x7F, 0x80, 0xFF][self.below(4)],
-                3 => drop(bytes.drain(at..at + len)),
-                4 => {
-                    let piece = bytes[at..at + len].to_vec();
-                    bytes.splice(at..at, piece);
-                }
-                _ => bytes.truncate(at),
-            }
+            _ => bytes.truncate(at),
         }
     }
 }
@@ -84,9 +60,9 @@ fn choice(version: Version, bytes: &[u8]) -> u8 {
 /// Returns a stream of one to three valid packets of `sender`.
 fn stream(sender: Role, version: Version, random: &mut Random) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for _ in 0..=random.below(3) {
+    for _ in 0..=random.index(3) {
         let kinds = kinds(sender, version);
-        let kind = kinds[random.below(kinds.len())];
+        let kind = kinds[random.index(kinds.len())];
         let sample = Sample::new(kind, version, sender, &mut Source::new(&random.bytes(120)));
         encode(&sample.packet(), version, &mut bytes).unwrap();
     }
@@ -96,22 +72,22 @@ fn stream(sender: Role, version: Version, random: &mut Random) -> Vec<u8> {
 #[test]
 #[ignore = "slow"]
 fn mutated_packets_never_panic() {
-    let mut random = Random(1);
+    let mut random = Random::new(1);
     for _ in 0..MUTATIONS {
-        let version = VERSIONS[random.below(3)];
-        let sender = [Role::Client, Role::Server][random.below(2)];
+        let version = VERSIONS[random.index(3)];
+        let sender = [Role::Client, Role::Server][random.index(2)];
         let mut bytes = stream(sender, version, &mut random);
         target(sender)(&bytes);
-        random.mutate(&mut bytes);
+        mutate(&mut random, &mut bytes);
         target(sender)(&bytes);
     }
 }
 
 #[test]
 fn noise_never_panics() {
-    let mut random = Random(2);
+    let mut random = Random::new(2);
     for _ in 0..MUTATIONS {
-        let len = random.below(80);
+        let len = random.index(80);
         let bytes = random.bytes(len);
         targets::decode_server(&bytes);
         targets::decode_client(&bytes);
@@ -126,7 +102,7 @@ fn corpus(target: &str) -> PathBuf {
 /// Returns the seeds of the corpus: one small packet per type, version and sender.
 fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
-    let mut random = Random(3);
+    let mut random = Random::new(3);
     for version in VERSIONS {
         for sender in [Role::Client, Role::Server] {
             for kind in kinds(sender, version) {
@@ -169,14 +145,14 @@ fn the_corpus_never_panics() {
             "decode_client" => targets::decode_client,
             _ => targets::roundtrip,
         };
-        let mut random = Random(4);
+        let mut random = Random::new(4);
         let mut files = 0;
         for entry in fs::read_dir(corpus(name)).unwrap() {
             let bytes = fs::read(entry.unwrap().path()).unwrap();
             target(&bytes);
             for _ in 0..200 {
                 let mut changed = bytes.clone();
-                random.mutate(&mut changed);
+                mutate(&mut random, &mut changed);
                 target(&changed);
             }
             files += 1;

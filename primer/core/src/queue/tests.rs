@@ -18,6 +18,8 @@ mod worker_tests;
 
 use std::{cell::Cell, rc::Rc};
 
+use primer_random::Random;
+
 use self::invariants_tests::check;
 use super::*;
 
@@ -245,34 +247,5 @@ fn drain(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<u64> {
             all.push(one.id);
             one.settle(queue, now_ms, Verdict::Ack).unwrap();
         }
-    }
-}
-
-/// Random number generator of the tests: splitmix64. The same seed gives the same run.
-#[derive(Debug, Clone)]
-struct Dice(u64);
-
-impl Dice {
-    const fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ (x >> 31)
-    }
-
-    const fn below(&mut self, end: u64) -> u64 {
-        self.roll() % end
-    }
-
-    const fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
-
-    fn pick<T: Copy>(&mut self, from: &[T]) -> Option<T> {
-        if from.is_empty() {
-            return None;
-        }
-        from.get(usize::try_from(self.below(from.len() as u64)).ok()?).copied()
     }
 }

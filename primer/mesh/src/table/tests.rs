@@ -1,3 +1,5 @@
+use primer_random::Random;
+
 use super::*;
 use crate::limits::DELETION_OVERHEAD_BYTES;
 
@@ -13,19 +15,6 @@ impl RowValue for u32 {
 
     fn is_saved(_key: &[u8], value: Option<&Self>) -> bool {
         value.is_none()
-    }
-}
-
-/// Source of random choices; one seed repeats a run.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: usize) -> usize {
-        // splitmix64 (Steele, Lea and Flood, 2014)
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        usize::try_from((mixed >> 33) % limit as u64).unwrap()
     }
 }
 
@@ -323,15 +312,15 @@ type Newest = BTreeMap<u8, (Stamp, Option<u32>)>;
 /// Runs random writes at random nodes whose clocks differ, with lost and repeated batches, then a few rounds of
 /// exchanges. Returns the feeds and, for each key, the value with the highest stamp.
 fn run(seed: u64, forgets: bool) -> (Vec<Feed<u32>>, Newest) {
-    let mut random = Random(seed);
-    let count = 2 + random.below(4);
+    let mut random = Random::new(seed);
+    let count = 2 + random.index(4);
     let mut feeds = feeds(count as u64);
     let mut now_ms = 1_000_000;
     let mut newest = Newest::new();
     for step in 0..60 {
-        let node = random.below(count);
-        now_ms += random.below(1_000) as u64;
-        match random.below(12) {
+        let node = random.index(count);
+        now_ms += random.index(1_000) as u64;
+        match random.index(12) {
             0 => {
                 exchange(&mut feeds, (node + 1) % count, node, now_ms);
             }
@@ -340,9 +329,9 @@ fn run(seed: u64, forgets: bool) -> (Vec<Feed<u32>>, Newest) {
                 feeds[node].forget_deletions(now_ms);
             }
             _ => {
-                let key = b'a' + u8::try_from(random.below(5)).unwrap();
+                let key = b'a' + u8::try_from(random.index(5)).unwrap();
                 let clock_ms = now_ms + 5_000 * node as u64;
-                let batch = match random.below(3) {
+                let batch = match random.index(3) {
                     0 => feeds[node].delete(clock_ms, &[key]),
                     _ => Some(feeds[node].write(clock_ms, &[key], step)),
                 };
@@ -351,7 +340,7 @@ fn run(seed: u64, forgets: bool) -> (Vec<Feed<u32>>, Newest) {
                 let best = newest.entry(key).or_insert(written);
                 *best = written.max(*best);
                 for other in (0..count).filter(|other| *other != node) {
-                    (0..random.below(3)).for_each(|_| drop(feeds[other].apply_batch(now_ms, &batch)));
+                    (0..random.index(3)).for_each(|_| drop(feeds[other].apply_batch(now_ms, &batch)));
                 }
             }
         }

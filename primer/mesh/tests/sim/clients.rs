@@ -134,7 +134,7 @@ impl World {
     /// Subscribes, unsubscribes, writes a value or publishes at a node, at random.
     pub(crate) fn act(&mut self, node: usize) {
         let now_ms = self.now_of(node);
-        if !self.random.once_in(12) || !self.is_awake(node) || !self.nodes[node].mesh.is_ready(now_ms) {
+        if !self.random.one_in(12) || !self.is_awake(node) || !self.nodes[node].mesh.is_ready(now_ms) {
             return;
         }
         match self.random.below(8) {
@@ -166,7 +166,7 @@ impl World {
             }
             _ => {
                 let topic = TOPICS[self.random.index(TOPICS.len())];
-                let needs_answer = !self.random.once_in(3);
+                let needs_answer = !self.random.one_in(3);
                 self.publish(node, topic, needs_answer);
             }
         }

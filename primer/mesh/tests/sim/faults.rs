@@ -81,7 +81,7 @@ impl World {
             self.network.heal(self.now_ms, &mut self.random);
             self.note(format_args!("healed"));
         }
-        if !self.random.once_in(100) {
+        if !self.random.one_in(100) {
             return;
         }
         let count = self.nodes.len();
@@ -142,7 +142,7 @@ impl World {
     /// A node loses its memory and starts in a new term. The others may not hear of it.
     fn crash(&mut self, node: usize) {
         self.note(format_args!("crash of {node}"));
-        if self.random.once_in(2) {
+        if self.random.one_in(2) {
             self.network.kill(node);
         } else {
             self.network.of(node).into_iter().for_each(|id| self.close(id));

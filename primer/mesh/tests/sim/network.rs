@@ -9,11 +9,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use primer_mesh::link::{frame::Frame, mesh::Value};
+use primer_random::Random;
 
-use crate::{
-    clients::{Message, Number},
-    random::Random,
-};
+use crate::clients::{Message, Number};
 
 pub(crate) type Wire = Frame<Value<Number>, Message>;
 

@@ -14,12 +14,12 @@ use primer_mesh::{
     },
     routes::Reach,
 };
+use primer_random::Random;
 
 use crate::{
     clients::{GROUP, Ledger, Message, Number, Subscription, Subscriptions, TOPICS},
     faults::{Faults, Mutant},
     network::{Network, Wire},
-    random::Random,
 };
 
 /// Length of a step in simulated milliseconds while clients are active.
@@ -118,7 +118,7 @@ impl Drop for NamedSeed {
 
 impl World {
     pub(crate) fn new(seed: u64, plan: Plan) -> Self {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let count = plan.nodes_min + random.index(plan.nodes_max - plan.nodes_min + 1);
         let now_ms = 1_000_000;
         let latency_ms = 1 + random.below(40);
@@ -133,7 +133,7 @@ impl World {
                 Zones::Exactly(zones) => Number((node % zones) as u64),
                 Zones::Any => Number(random.below(zones)),
             };
-            let ahead_ms = if random.once_in(4) { random.below(1 << 40) } else { random.below(5_000) };
+            let ahead_ms = if random.one_in(4) { random.below(1 << 40) } else { random.below(5_000) };
             Node::new(now_ms, node, 1, seeds(node, &mut random), ahead_ms, zone)
         };
         let nodes = (0..count).map(node).collect();
@@ -380,7 +380,7 @@ impl World {
         }
         // A node between two others may lose what it passes on.
         let is_passed_on = matches!(&frame, Frame::Relay { from: sender, .. } if sender.node != id_of(from));
-        if is_passed_on && self.plan.faults != Faults::None && self.random.once_in(20) {
+        if is_passed_on && self.plan.faults != Faults::None && self.random.one_in(20) {
             return;
         }
         let to = self.network.other_end(end);

@@ -46,7 +46,7 @@ async fn boot(listeners: &Listeners, id: u64, disk: SimDisk, got: &Texts, random
     join(&node, listeners, id);
     let [first, rest @ ..] = QUEUES.map(|name| node.queue(name).unwrap().consume(4).unwrap());
     let mut workers = JoinSet::new();
-    workers.spawn(work(node.clone(), first, Random(random.next())));
+    workers.spawn(work(node.clone(), first, Random::new(random.next_u64())));
     for mut reader in rest {
         let got = Arc::clone(got);
         workers.spawn(async move {
@@ -63,7 +63,7 @@ async fn boot(listeners: &Listeners, id: u64, disk: SimDisk, got: &Texts, random
 async fn run(seed: u64) -> usize {
     let listeners = Listeners::default();
     let got = Texts::default();
-    let mut random = Random(seed);
+    let mut random = Random::new(seed);
     let mut all = Vec::new();
     let mut acknowledged = BTreeSet::new();
     for id in 1..=2 + seed % 2 {

@@ -123,7 +123,7 @@ async fn saved_rows_and_deletions_survive_a_restart() {
 async fn a_crash_anywhere_leaves_one_whole_saving() {
     for sync in [Sync::Background, Sync::Batch, Sync::Each] {
         let process = Process::with(SimDisk::new().record(), sync).await;
-        let mut random = Random(seed(1));
+        let mut random = Random::new(seed(1));
         let mut states = vec![Rows::new()];
         for round in 1..=5 {
             for _ in 0..6 {
@@ -139,7 +139,7 @@ async fn a_crash_anywhere_leaves_one_whole_saving() {
         for (at, op) in process.disk.log().iter().enumerate() {
             crashes.pass(op);
             if crashes.submitted > 0 {
-                let found = Process::on(SimDisk::of(crashes.cut(random.next()))).await.end().await;
+                let found = Process::on(SimDisk::of(crashes.cut(random.next_u64()))).await.end().await;
                 assert!(states[crashes.durable..=crashes.submitted].contains(&found), "{sync:?}, operation {at}");
             }
         }
@@ -219,7 +219,7 @@ async fn rows_that_come_and_go_between_two_saves_leave_nothing_in_memory() {
 #[ignore = "slow"]
 async fn many_rewrites_do_not_grow_the_files() {
     let process = Process::on(SimDisk::new()).await;
-    let mut random = Random(seed(2));
+    let mut random = Random::new(seed(2));
     let store = process.node.backend().storage().unwrap().store();
     for round in 0..2 * BUDGET_BYTES_MIN / 360_000 {
         process.set(&format!("fixed {round}"), "stays");

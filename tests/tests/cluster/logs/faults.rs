@@ -98,7 +98,8 @@ fn fault(sites: &mut Sites, kind: &str, victim: usize, acknowledged: &[AtomicU64
 fn each_acknowledged_record_is_there_once_and_reads_never_go_back() {
     let setting = |name, usual| std::env::var(name).map_or(usual, |text| text.parse().expect("a number"));
     let mut sites = Sites::start(3);
-    let mut random = setting("PRIMER_SEED", 1_usize);
+    let seed = setting("PRIMER_SEED", 1_usize);
+    let mut random = primer_random::Random::new(seed as u64);
     let acknowledged = &[const { AtomicU64::new(0) }; 3];
     let is_over = &AtomicBool::new(false);
     log(&sites.nodes[0], "create l");
@@ -110,11 +111,10 @@ fn each_acknowledged_record_is_there_once_and_reads_never_go_back() {
             scope.spawn(move || follow(address, is_over))
         });
         for kind in
-            ["kill", "pause", "cut", "removal"].into_iter().cycle().skip(random % 4).take(setting("PRIMER_FAULTS", 6))
+            ["kill", "pause", "cut", "removal"].into_iter().cycle().skip(seed % 4).take(setting("PRIMER_FAULTS", 6))
         {
             sites.nodes.iter().for_each(|node| await_voters(node, 3));
-            random = random.wrapping_mul(1_103_515_245).wrapping_add(12_345);
-            let victim = await_chain(&sites.nodes[0], 2)[random >> 16 & 1];
+            let victim = await_chain(&sites.nodes[0], 2)[random.index(2)];
             fault(&mut sites, kind, victim, acknowledged);
         }
         drop(running);

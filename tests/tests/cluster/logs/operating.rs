@@ -82,12 +82,7 @@ fn logs_give_way_at_the_disk_limit() {
     let broker = Broker::with_args(&["--data", "data", "--disk-limit", "36M"]);
     log(&broker, "create l");
     let mut client = Client::v5(broker.addr(), "");
-    let mut noise = 1_u64;
-    let mut word = || {
-        noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        noise.to_le_bytes()
-    };
-    let payload: Vec<u8> = (0..25_000).flat_map(|_| word()).collect();
+    let payload = primer_random::Random::new(1).bytes(200_000);
     (0..200).for_each(|_| assert_eq!(client.publish("$log/l", &payload, 1), 0));
     let _line = broker.wait_for_line("not enough disk space; evicting oldest log records");
     let all =

@@ -7,7 +7,6 @@
 mod ledger;
 mod link;
 mod publisher;
-pub(crate) mod random;
 mod subscriber;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,10 +14,10 @@ use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use primer_harness::{Broker, Version};
+use primer_random::Random;
 
 use self::ledger::Received;
 use self::publisher::{Publisher, Sent};
-use self::random::Random;
 use self::subscriber::{Habit, Subscriber};
 use crate::durable::fixture::{Stop, broker_with, end};
 
@@ -171,7 +170,7 @@ fn kill_again_and_again(plan: &Plan, broker: &mut Broker, random: &mut Random, c
         if course.is_broken() {
             return;
         }
-        std::thread::sleep(random.below_duration(plan.incarnation));
+        std::thread::sleep(random.duration_below(plan.incarnation));
         if round.is_multiple_of(plan.term_each) {
             end(broker, Stop::Term);
         } else {
@@ -179,7 +178,7 @@ fn kill_again_and_again(plan: &Plan, broker: &mut Broker, random: &mut Random, c
         }
         if random.below(6) == 0 {
             broker.begin_again(); // killed during its start, which recovery must survive too
-            std::thread::sleep(random.below_duration(Duration::from_millis(80)));
+            std::thread::sleep(random.duration_below(Duration::from_millis(80)));
             broker.kill9();
         }
         broker.start_again();

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use primer_harness::wire::{self, Ack, Packet, Publish};
 use primer_harness::{Client, Version};
+use primer_random::Random;
 
 use super::Course;
 use super::ledger::Received;
 use super::link::{Came, Link, Patience, lasting};
-use super::random::Random;
 
 /// Time limit for receiving all messages after the last kill.
 const FINISH: Duration = Duration::from_secs(60);
@@ -58,7 +58,7 @@ impl Subscriber {
                 let patience = patience.get_or_insert_with(|| Patience::new(FINISH));
                 patience.check(|| format!("{} has {} of {published}", self.received.id, self.received.distinct()));
             } else if self.habit != Habit::Here {
-                std::thread::sleep(self.random.below_duration(Duration::from_millis(200)));
+                std::thread::sleep(self.random.duration_below(Duration::from_millis(200)));
                 if self.habit == Habit::Away {
                     continue;
                 }

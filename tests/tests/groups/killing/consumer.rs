@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use primer_harness::raw::Received;
 use primer_harness::wire::{self, Ack, Packet, ack_with};
 use primer_harness::{Raw, Version};
+use primer_random::Random;
 
 use super::Course;
 use super::ledger::Ledger;
 use super::publisher::connect;
-use super::random::Random;
 
 /// Behaviour of a consumer besides acknowledging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

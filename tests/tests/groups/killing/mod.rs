@@ -9,18 +9,17 @@
 mod consumer;
 mod ledger;
 mod publisher;
-mod random;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use primer_harness::{Broker, Client, Version, eventually};
+use primer_random::Random;
 use serde_json::json;
 
 use self::consumer::{Consumer, Habit};
 use self::ledger::Ledger;
 use self::publisher::Publisher;
-use self::random::Random;
 
 /// State shared by the threads of a run.
 #[derive(Debug, Default)]
@@ -87,7 +86,7 @@ fn queues_keep_their_promises_over_kill_9() {
             .map(|publisher| scope.spawn(move || publisher.run(addr, course, ledger)))
             .collect();
         for _ in 0..rounds {
-            std::thread::sleep(Duration::from_millis(150) + random.below_duration(Duration::from_millis(700)));
+            std::thread::sleep(Duration::from_millis(150) + random.duration_below(Duration::from_millis(700)));
             broker.kill9();
             ledger.note_break(None);
             broker.start_again();

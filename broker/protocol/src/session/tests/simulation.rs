@@ -4,9 +4,9 @@
 //! `SEEDS=17..18` only seed 17.
 
 mod client;
-mod dice;
 mod ledger;
 mod message;
+mod plan;
 mod server;
 mod tally;
 mod world;

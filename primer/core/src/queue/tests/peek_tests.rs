@@ -9,15 +9,15 @@ fn page(queue: &Queue<Letter>, from: u64, is_backward: bool) -> Vec<u64> {
 
 #[test]
 fn pages_show_everything_once_in_both_directions_over_several_priorities() {
-    let mut dice = Dice(1);
+    let mut random = Random::new(1);
     for _ in 0..50 {
         let mut queue = queue(TERMS);
-        for id in 0..dice.below(60) {
-            let priority = u8::try_from(dice.below(4)).unwrap();
+        for id in 0..random.below(60) {
+            let priority = u8::try_from(random.below(4)).unwrap();
             push_at(&mut queue, 0, priority, None, letter(id)).unwrap();
         }
         for position in 0..60 {
-            if dice.one_in(3) {
+            if random.one_in(3) {
                 queue.remove_one(Position(position));
             }
         }

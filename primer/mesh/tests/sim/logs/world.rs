@@ -14,9 +14,10 @@ use primer_mesh::{
     },
     wall_clock::WallTime,
 };
+use primer_random::Random;
 
 use super::Mutant;
-use crate::{random::Random, seeds::ONLY};
+use crate::seeds::ONLY;
 
 const LOG: u64 = 7;
 const STEP_MS: u64 = 100;
@@ -58,9 +59,9 @@ fn record(client: usize, number: u64) -> Bytes {
 
 impl World {
     pub(super) fn new(seed: u64, mutant: Option<Mutant>) -> Self {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let copies = 2 + random.below(2);
-        let is_parallel = random.once_in(2);
+        let is_parallel = random.one_in(2);
         let layout = Layout {
             id: LOG,
             epoch: 1,
@@ -128,7 +129,7 @@ impl World {
     }
 
     fn fails_once_in(&mut self, times: u64) -> bool {
-        self.is_faulty() && self.random.once_in(times)
+        self.is_faulty() && self.random.one_in(times)
     }
 
     fn stored_records(&self) -> BTreeSet<(u64, &Bytes)> {
@@ -177,7 +178,7 @@ impl World {
         self.now_ms += STEP_MS;
         for at in 0..self.hosts.len() {
             let machine = self.hosts[at].machine.take();
-            if let Some(machine) = machine.or_else(|| self.random.once_in(6).then(|| self.start(at))) {
+            if let Some(machine) = machine.or_else(|| self.random.one_in(6).then(|| self.start(at))) {
                 self.hosts[at].machine = self.turn(at, machine);
             }
         }
@@ -241,7 +242,7 @@ impl World {
             self.faults += 1;
             if self.is(Mutant::SendBeforeSync) {
                 self.send(own, machine.send(now_ms));
-            } else if self.random.once_in(2) {
+            } else if self.random.one_in(2) {
                 writes.replicas.iter_mut().for_each(|write| write.batches.truncate(self.random.index(3)));
                 self.write(at, writes);
             }

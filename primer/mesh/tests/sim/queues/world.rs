@@ -9,8 +9,9 @@ use primer_mesh::{
     queue::{Lookup, QueueReplica, Summary, wire::Update},
     session::{Candidate, MessageId, View, new_writer},
 };
+use primer_random::Random;
 
-use crate::{random::Random, seeds::ONLY};
+use crate::seeds::ONLY;
 
 const GROUPS: [&str; 3] = ["a", "b", "once"];
 const COPIES: usize = 2;
@@ -98,7 +99,7 @@ impl World {
             seed,
             faults,
             mutant,
-            random: Random(seed),
+            random: Random::new(seed),
             now_ms: 1,
             last: 100,
             nodes: Vec::new(),
@@ -197,8 +198,8 @@ impl World {
             8 => self.fail(at),
             9..14 => self.turn(at),
             _ => {
-                let is_full = self.faults != Faults::None && self.random.once_in(20);
-                while self.receive(other, at, is_full) && !self.random.once_in(3) {}
+                let is_full = self.faults != Faults::None && self.random.one_in(20);
+                while self.receive(other, at, is_full) && !self.random.one_in(3) {}
             }
         }
     }

@@ -9,9 +9,9 @@ use primer_mesh::{
         admission::{Addressed, UnderReplicated},
     },
 };
+use primer_random::Random;
 
 use super::node::{Content, Node, Stored};
-use crate::random::Random;
 
 /// Fault in the host that the checks have to find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,7 +82,7 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn run(seed: u64, faults: Faults, mutant: Option<Mutant>) -> Self {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let nodes = (0..2 + random.index(4)).map(|at| Node::start(at, at as u64, (0, 0), Stored::default())).collect();
         let mut world = Self {
             seed,
@@ -125,7 +125,7 @@ impl World {
             16..=18 => self.look(at),
             _ => {
                 for from in 0..self.nodes.len() {
-                    while from != other && !self.random.once_in(4) && self.receive(from, at) {}
+                    while from != other && !self.random.one_in(4) && self.receive(from, at) {}
                 }
             }
         }
@@ -200,7 +200,7 @@ impl World {
 
     fn lose(&mut self, at: usize) {
         self.injected += 1;
-        if self.random.once_in(2) {
+        if self.random.one_in(2) {
             self.crash(at);
             self.nodes[at].disk = Stored::default();
             self.restart(at);

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use primer_random::Random;
+
 use super::{
-    dice::{Dice, Plan},
     ledger::Ledger,
     message::{number_of, payload_of, topic_of},
+    plan::{Plan, between, random_qos},
     tally::Event,
 };
 use crate::{
@@ -111,7 +113,7 @@ impl Client {
     }
 
     /// Opens a connection.
-    pub(super) fn connect(&mut self, clean_start: bool, plan: &Plan, dice: &mut Dice, ledger: &mut Ledger) {
+    pub(super) fn connect(&mut self, clean_start: bool, plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
         let clean_start = clean_start || self.is_new;
         self.ends = if self.version.is_v5() { plan.clean_percent == 100 } else { clean_start };
         if clean_start {
@@ -120,13 +122,13 @@ impl Client {
         }
         let mut properties = PropertiesBuf::new();
         if self.version.is_v5() {
-            self.alias_in_maximum = dice.between(0, 3);
-            properties.push(&Property::ReceiveMaximum(dice.between(1, 8)));
+            self.alias_in_maximum = between(random, 0, 3);
+            properties.push(&Property::ReceiveMaximum(between(random, 1, 8)));
             properties.push(&Property::TopicAliasMaximum(self.alias_in_maximum));
             if !self.ends {
                 properties.push(&Property::SessionExpiry(1000));
             }
-            if dice.chance(plan.small_percent) {
+            if random.chance(plan.small_percent) {
                 properties.push(&Property::MaximumPacketSize(SMALL_PACKET_BYTES));
             }
         }
@@ -163,7 +165,7 @@ impl Client {
     }
 
     /// Resumes an exchange, or begins a new one.
-    pub(super) fn send(&mut self, may_begin: bool, plan: &Plan, dice: &mut Dice, ledger: &mut Ledger) {
+    pub(super) fn send(&mut self, may_begin: bool, plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
         if self.line != Line::Up {
             return;
         }
@@ -181,13 +183,13 @@ impl Client {
                     let number = exchange.number;
                     let qos = exchange.qos;
                     ledger.tally.count(Event::ClientRepeated);
-                    self.write_publish(number, qos, id, true, dice);
+                    self.write_publish(number, qos, id, true, random);
                 } else {
                     return;
                 }
                 self.resend.pop_front();
             }
-            None if may_begin => self.begin(may_publish, dice, ledger),
+            None if may_begin => self.begin(may_publish, random, ledger),
             None => {}
         }
     }
@@ -203,9 +205,9 @@ impl Client {
         }
     }
 
-    fn begin(&mut self, may_publish: bool, dice: &mut Dice, ledger: &mut Ledger) {
+    fn begin(&mut self, may_publish: bool, random: &mut Random, ledger: &mut Ledger) {
         let number = self.next_number;
-        let qos = dice.qos();
+        let qos = random_qos(random);
         let mut id = 0;
         if qos != QoS::AtMostOnce {
             if !may_publish {
@@ -219,10 +221,10 @@ impl Client {
         }
         self.next_number += 1;
         ledger.publish(number, qos);
-        self.write_publish(number, qos, id, false, dice);
+        self.write_publish(number, qos, id, false, random);
     }
 
-    fn write_publish(&mut self, number: u32, qos: QoS, id: u16, dup: bool, dice: &mut Dice) {
+    fn write_publish(&mut self, number: u32, qos: QoS, id: u16, dup: bool, random: &mut Random) {
         let topic = topic_of("up", number);
         let payload = payload_of(number);
         let mut properties = PropertiesBuf::new();
@@ -230,7 +232,7 @@ impl Client {
         if let Some(&alias) = self.aliases_out.get(&topic) {
             properties.push(&Property::TopicAlias(alias));
             name = "";
-        } else if self.aliases_out.len() < usize::from(self.alias_out_maximum) && dice.chance(50) {
+        } else if self.aliases_out.len() < usize::from(self.alias_out_maximum) && random.chance(50) {
             let alias = u16::try_from(self.aliases_out.len()).unwrap() + 1;
             properties.push(&Property::TopicAlias(alias));
             self.aliases_out.insert(topic.clone(), alias);
@@ -242,11 +244,11 @@ impl Client {
     }
 
     /// Sends one of the due answers.
-    pub(super) fn answer(&mut self, plan: &Plan, dice: &mut Dice) {
+    pub(super) fn answer(&mut self, plan: &Plan, random: &mut Random) {
         if self.line != Line::Up {
             return;
         }
-        let index = if plan.is_orderly { 0 } else { dice.below(self.due.len()) };
+        let index = if plan.is_orderly { 0 } else { random.index(self.due.len()) };
         if let Some(Due { kind, id: number, reason }) = self.due.remove(index) {
             encode_ack(kind, id(number), reason, self.version, &mut self.out);
         }
@@ -257,7 +259,7 @@ impl Client {
     }
 
     /// Handles bytes from the server.
-    pub(super) fn hear(&mut self, bytes: &[u8], plan: &Plan, dice: &mut Dice, ledger: &mut Ledger) {
+    pub(super) fn hear(&mut self, bytes: &[u8], plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
         self.inbox.extend_from_slice(bytes);
         let inbox = std::mem::take(&mut self.inbox);
         let rules = Rules { role: Role::Client, version: Some(self.version), max_packet_size: u32::MAX };
@@ -266,7 +268,7 @@ impl Client {
             match decode(rest, &rules) {
                 Ok(Decoded::Incomplete { .. }) => break,
                 Ok(Decoded::Packet { packet, len }) => {
-                    self.handle(packet, plan, dice, ledger);
+                    self.handle(packet, plan, random, ledger);
                     rest = &rest[len..];
                 }
                 Err(violation) => panic!("the client cannot read its server: {violation}"),
@@ -275,7 +277,7 @@ impl Client {
         self.inbox = rest.to_vec();
     }
 
-    fn handle(&mut self, packet: Packet<'_>, plan: &Plan, dice: &mut Dice, ledger: &mut Ledger) {
+    fn handle(&mut self, packet: Packet<'_>, plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
         assert_eq!(self.line == Line::ConnAckOptions, matches!(packet, Packet::ConnAck(_)), "{packet:?}");
         match packet {
             Packet::ConnAck(connack) => {
@@ -296,7 +298,7 @@ impl Client {
                     ledger.tally.count(Event::Resumed);
                 }
             }
-            Packet::Publish(publish) => self.receive(&publish, plan, dice, ledger),
+            Packet::Publish(publish) => self.receive(&publish, plan, random, ledger),
             Packet::PubAck(ack) => self.finish(ack.packet_id.get(), false, ack.reason, ledger),
             Packet::PubRec(ack) if ack.reason.is_error() => self.finish(ack.packet_id.get(), false, ack.reason, ledger),
             Packet::PubRec(ack) => {
@@ -327,10 +329,10 @@ impl Client {
         ledger.tell(exchange.number, reason);
     }
 
-    fn receive(&mut self, publish: &Publish<'_>, plan: &Plan, dice: &mut Dice, ledger: &mut Ledger) {
+    fn receive(&mut self, publish: &Publish<'_>, plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
         let number = number_of(publish.payload);
         assert_eq!(self.resolve(publish, ledger), topic_of("down", number), "the topic of {number}");
-        let rejects = self.version.is_v5() && dice.chance(plan.rejected_percent);
+        let rejects = self.version.is_v5() && random.chance(plan.rejected_percent);
         let reason = if rejects { ReasonCode::UNSPECIFIED_ERROR } else { ReasonCode::SUCCESS };
         match (publish.qos, publish.packet_id.map_or(0, std::num::NonZero::get)) {
             (QoS::AtMostOnce, _) => ledger.deliver(number, publish.qos),

@@ -4,11 +4,12 @@ use primer_core::{
     backlog::{Backlog, Bounds, OverflowPolicy},
     commit::{Notifier, Outcome, PendingAck, Refused},
 };
+use primer_random::Random;
 
 use super::{
-    dice::{Dice, Plan},
     ledger::Ledger,
     message::{Queued, number_of, payload_of, topic_of},
+    plan::{Plan, random_qos},
 };
 use crate::{
     ReasonCode,
@@ -93,14 +94,14 @@ impl Server {
     }
 
     /// Adds a message for the client to the queue.
-    pub(super) fn push(&mut self, dice: &mut Dice, ledger: &mut Ledger) {
+    pub(super) fn push(&mut self, random: &mut Random, ledger: &mut Ledger) {
         let number = self.next_number;
-        let qos = dice.qos();
+        let qos = random_qos(random);
         if self.queue.push(0, Queued { number, qos }).is_ok() {
             self.next_number += 1;
             ledger.push(number, qos);
         }
-        self.pump(1 + dice.below(4), ledger);
+        self.pump(1 + random.index(4), ledger);
     }
 
     /// Passes new output to the ledger.
@@ -198,13 +199,13 @@ impl Server {
 
     /// Commits or refuses an open publish. Returns true if the connection has to end.
     #[must_use]
-    pub(super) fn decide(&mut self, dice: &mut Dice, refused_percent: usize, ledger: &mut Ledger) -> bool {
+    pub(super) fn decide(&mut self, random: &mut Random, refused_percent: usize, ledger: &mut Ledger) -> bool {
         if self.open.is_empty() {
             return false;
         }
-        let Open { mut notifier, ack, instance } = self.open.swap_remove(dice.below(self.open.len()));
+        let Open { mut notifier, ack, instance } = self.open.swap_remove(random.index(self.open.len()));
         assert!(notifier.release().is_none(), "released before its destination has answered");
-        let is_refused = dice.chance(refused_percent);
+        let is_refused = random.chance(refused_percent);
         let answer = if is_refused { Err(Refused::QueueFull) } else { Ok(self.queue.confirm()) };
         notifier.answer(ack, answer);
         ledger.decide(instance, !is_refused);

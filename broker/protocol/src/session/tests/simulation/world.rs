@@ -1,9 +1,11 @@
 //! One server, one client and the connection between them, driven by random events.
 
+use primer_random::Random;
+
 use super::{
     client::Client,
-    dice::{Dice, Plan},
     ledger::Ledger,
+    plan::Plan,
     server::Server,
     tally::{Event, Tally},
 };
@@ -22,7 +24,7 @@ struct Wire {
 /// State of one run.
 struct World {
     plan: Plan,
-    dice: Dice,
+    random: Random,
     server: Server,
     client: Client,
     wire: Wire,
@@ -33,8 +35,8 @@ struct World {
 
 /// Runs one seed. Returns all bytes written and the event counts.
 pub(super) fn run(seed: u64) -> (Vec<u8>, Tally) {
-    let mut dice = Dice::new(seed);
-    let plan = Plan::new(&mut dice);
+    let mut random = Random::new(seed);
+    let plan = Plan::new(&mut random);
     let mut world = World {
         server: Server::new(&plan),
         client: Client::new(&plan),
@@ -42,7 +44,7 @@ pub(super) fn run(seed: u64) -> (Vec<u8>, Tally) {
         ledger: Ledger::new(plan.version),
         trace: Vec::new(),
         plan,
-        dice,
+        random,
     };
     for _ in 0..world.plan.steps {
         world.step();
@@ -55,18 +57,18 @@ pub(super) fn run(seed: u64) -> (Vec<u8>, Tally) {
 
 impl World {
     fn step(&mut self) {
-        let Self { plan, dice, server, client, ledger, .. } = self;
-        if dice.below(1000) < plan.cut_permille {
+        let Self { plan, random, server, client, ledger, .. } = self;
+        if random.index(1000) < plan.cut_permille {
             return self.cut();
         }
-        match dice.below(22) {
-            0..2 => server.push(dice, ledger),
-            2..5 => client.send(true, plan, dice, ledger),
+        match random.index(22) {
+            0..2 => server.push(random, ledger),
+            2..5 => client.send(true, plan, random, ledger),
             5..9 => self.deliver_up(),
             9..13 => self.deliver_down(),
-            13..16 => client.answer(plan, dice),
+            13..16 => client.answer(plan, random),
             16 => self.decide(self.plan.refused_percent),
-            17 => server.pump(1 + dice.below(3), ledger),
+            17 => server.pump(1 + random.index(3), ledger),
             18 => self.notice(),
             _ => self.connect(),
         }
@@ -80,8 +82,8 @@ impl World {
         let number = self.wire.number + 1;
         self.wire = Wire { number, is_whole: true, ..Wire::default() };
         self.server.drop_inbox();
-        let clean_start = self.dice.chance(self.plan.clean_percent);
-        self.client.connect(clean_start, &self.plan, &mut self.dice, &mut self.ledger);
+        let clean_start = self.random.chance(self.plan.clean_percent);
+        self.client.connect(clean_start, &self.plan, &mut self.random, &mut self.ledger);
     }
 
     /// Breaks the connection: the client notices at once, the server later, and bytes in transit are lost.
@@ -102,24 +104,24 @@ impl World {
 
     fn deliver_up(&mut self) {
         if self.wire.is_whole {
-            let len = self.dice.below(self.wire.up.len() + 1);
+            let len = self.random.index(self.wire.up.len() + 1);
             let bytes: Vec<u8> = self.wire.up.drain(..len).collect();
             self.server.hear(&bytes, self.wire.number, &self.plan, &mut self.ledger);
-            self.server.pump(self.dice.below(3), &mut self.ledger);
+            self.server.pump(self.random.index(3), &mut self.ledger);
         }
     }
 
     fn deliver_down(&mut self) {
         if self.wire.is_whole {
-            let len = self.dice.below(self.wire.down.len() + 1);
+            let len = self.random.index(self.wire.down.len() + 1);
             let bytes: Vec<u8> = self.wire.down.drain(..len).collect();
-            self.client.hear(&bytes, &self.plan, &mut self.dice, &mut self.ledger);
+            self.client.hear(&bytes, &self.plan, &mut self.random, &mut self.ledger);
         }
     }
 
     /// Commits or refuses a publish. A refusal that 3.x cannot express ends the connection.
     fn decide(&mut self, refused_percent: usize) {
-        if self.server.decide(&mut self.dice, refused_percent, &mut self.ledger) {
+        if self.server.decide(&mut self.random, refused_percent, &mut self.ledger) {
             self.carry();
             self.server.detach(&mut self.ledger);
             self.cut();
@@ -156,8 +158,8 @@ impl World {
                 self.notice();
                 self.connect();
             }
-            self.client.send(false, &self.plan, &mut self.dice, &mut self.ledger);
-            self.client.answer(&self.plan, &mut self.dice);
+            self.client.send(false, &self.plan, &mut self.random, &mut self.ledger);
+            self.client.answer(&self.plan, &mut self.random);
             self.decide(0);
             self.carry();
             self.deliver_up();

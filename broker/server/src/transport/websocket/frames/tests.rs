@@ -133,13 +133,9 @@ fn a_close_frame_is_answered_with_its_own_code() {
 
 #[test]
 fn noise_is_taken_apart_without_harm() {
-    let mut state = 1_u64;
+    let mut random = primer_random::Random::new(1);
     for _ in 0..2000 {
-        let mut noise = Vec::new();
-        while noise.len() < 300 {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            noise.extend((state >> 32).to_le_bytes());
-        }
+        let mut noise = random.bytes(300);
         // The first frame is valid, so that the decoder reads more than its first byte.
         noise[0] = [0x82, 0x02, 0x89, 0x8a, 0x88][usize::from(noise[2]) % 5];
         noise[1] |= 0x80;

@@ -67,7 +67,7 @@ struct Open {
 
 /// Simulation of one schedule.
 pub(super) struct World {
-    dice: Dice,
+    random: Random,
     now_ms: u64,
     terms: Terms,
     queue: Queue<Letter>,
@@ -101,25 +101,25 @@ macro_rules! note {
 
 impl World {
     pub(super) fn new(seed: u64, is_traced: bool) -> Self {
-        let mut dice = Dice(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
+        let mut random = Random::new(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
         let overflow = [Overflow::Reject, Overflow::DropOldest, Overflow::DeadLetter];
         let terms = Terms {
-            messages_max: 3 + dice.below(20) as usize,
-            bytes_max: 10 + dice.below(60),
-            overflow: dice.pick(&overflow).unwrap(),
-            deliveries_max: dice.below(5) as u32,
-            retry_delay_ms: Some(dice.below(3) * dice.below(15)),
-            dedupe_window_ms: dice.below(2) * 60,
+            messages_max: 3 + random.below(20) as usize,
+            bytes_max: 10 + random.below(60),
+            overflow: random.pick(&overflow).unwrap(),
+            deliveries_max: random.below(5) as u32,
+            retry_delay_ms: Some(random.below(3) * random.below(15)),
+            dedupe_window_ms: random.below(2) * 60,
         };
-        let groups = 1 + dice.below(3) as usize;
+        let groups = 1 + random.below(3) as usize;
         let crews = (0..groups).map(|_| {
-            let mode = if dice.one_in(3) { Mode::AtMostOnce } else { Mode::AtLeastOnce };
-            let order = if dice.one_in(2) { Order::ByKey } else { Order::Any };
+            let mode = if random.one_in(3) { Mode::AtMostOnce } else { Mode::AtLeastOnce };
+            let order = if random.one_in(2) { Order::ByKey } else { Order::Any };
             Crew { id: GroupId(0), options: GroupOptions { mode, order }, workers: Vec::new() }
         });
         let crews = crews.collect();
         let mut world = Self {
-            dice,
+            random,
             now_ms: 0,
             terms,
             queue: queue(terms),
@@ -149,7 +149,7 @@ impl World {
 
     pub(super) fn run(&mut self) {
         for _ in 0..STEPS {
-            match self.dice.below(100) {
+            match self.random.below(100) {
                 0..30 => self.publish(),
                 30..62 => self.consume(),
                 62..74 => self.pass_time(),
@@ -203,18 +203,18 @@ impl World {
         self.past.clear();
         self.settled = self.confirmed.clone();
         self.crews.iter_mut().for_each(|crew| crew.workers.clear());
-        self.now_ms += self.dice.below(30);
+        self.now_ms += self.random.below(30);
         self.start();
     }
 
     fn publish(&mut self) {
-        let dice = &mut self.dice;
-        let key = (!dice.one_in(4)).then(|| dice.below(3));
-        let expires_at_ms = if dice.one_in(6) { self.now_ms + dice.below(60) } else { u64::MAX };
-        let due_ms = dice.one_in(8).then(|| self.now_ms + dice.below(40));
-        let priority = 4 + dice.below(2) as u8;
-        let cost = 1 + dice.below(5) as usize;
-        let id = dice.one_in(3).then(|| dice.below(4) as u8);
+        let random = &mut self.random;
+        let key = (!random.one_in(4)).then(|| random.below(3));
+        let expires_at_ms = if random.one_in(6) { self.now_ms + random.below(60) } else { u64::MAX };
+        let due_ms = random.one_in(8).then(|| self.now_ms + random.below(40));
+        let priority = 4 + random.below(2) as u8;
+        let cost = 1 + random.below(5) as usize;
+        let id = random.one_in(3).then(|| random.below(4) as u8);
         let letter = Letter { key, cost, expires_at_ms, ..letter(self.letters) };
         self.letters += 1;
         let id_bytes = id.map(|id| [id]);
@@ -241,24 +241,24 @@ impl World {
     }
 
     fn consume(&mut self) {
-        let n = self.dice.below(self.crews.len() as u64) as usize;
+        let n = self.random.below(self.crews.len() as u64) as usize;
         let crew = &mut self.crews[n];
         if crew.workers.is_empty() {
             return;
         }
-        let at = self.dice.below(crew.workers.len() as u64) as usize;
+        let at = self.random.below(crew.workers.len() as u64) as usize;
         let worker = &mut crew.workers[at];
         if worker.hangs || worker.has.is_empty() {
             return;
         }
-        let given = worker.has.remove(self.dice.below(worker.has.len() as u64) as usize);
-        let verdict = match self.dice.below(12) {
+        let given = worker.has.remove(self.random.below(worker.has.len() as u64) as usize);
+        let verdict = match self.random.below(12) {
             0 => Verdict::Nack { delay_ms: None },
-            1 => Verdict::Nack { delay_ms: Some(self.dice.below(30)) },
+            1 => Verdict::Nack { delay_ms: Some(self.random.below(30)) },
             2 => Verdict::Reject,
             3 => Verdict::Release,
             4 => {
-                worker.hangs = self.dice.one_in(3);
+                worker.hangs = self.random.one_in(3);
                 worker.has.push(given);
                 return;
             }
@@ -279,13 +279,13 @@ impl World {
     /// Advances the time, sometimes past several deadlines.
     fn pass_time(&mut self) {
         self.now_ms += match self.queue.next_deadline_ms() {
-            Some(next_ms) if self.dice.one_in(2) => next_ms.saturating_sub(self.now_ms).min(50),
-            _ => self.dice.below(25),
+            Some(next_ms) if self.random.one_in(2) => next_ms.saturating_sub(self.now_ms).min(50),
+            _ => self.random.below(25),
         };
         note!(self, "it is {}", self.now_ms);
         self.queue.on_time(self.now_ms);
-        if self.dice.one_in(4)
-            && let Some(given) = self.dice.pick(&self.past)
+        if self.random.one_in(4)
+            && let Some(given) = self.random.pick(&self.past)
         {
             note!(self, "a late word");
             self.say(usize::from(given.group.0), given, Verdict::Ack);
@@ -293,28 +293,28 @@ impl World {
     }
 
     fn come_or_go(&mut self) {
-        let n = self.dice.below(self.crews.len() as u64) as usize;
+        let n = self.random.below(self.crews.len() as u64) as usize;
         let crew = &mut self.crews[n];
-        if crew.workers.len() >= 3 || (!crew.workers.is_empty() && self.dice.one_in(3)) {
-            let worker = crew.workers.remove(self.dice.below(crew.workers.len() as u64) as usize);
+        if crew.workers.len() >= 3 || (!crew.workers.is_empty() && self.random.one_in(3)) {
+            let worker = crew.workers.remove(self.random.below(crew.workers.len() as u64) as usize);
             self.queue.detach(self.now_ms, crew.id, worker.id);
             note!(self, "{:?} leaves group {n}", worker.id);
             self.past.extend(worker.has);
             return;
         }
-        let lease_ms = (!self.dice.one_in(4)).then(|| 1 + self.dice.below(30));
-        let credit = Credit { messages: self.dice.below(5) as u32, is_adaptive: false, lease_ms };
+        let lease_ms = (!self.random.one_in(4)).then(|| 1 + self.random.below(30));
+        let credit = Credit { messages: self.random.below(5) as u32, is_adaptive: false, lease_ms };
         let id = self.queue.attach(crew.id, credit).unwrap();
         crew.workers.push(Worker { id, has: Vec::new(), hangs: false });
         note!(self, "{id:?} comes to group {n} with {credit:?}");
     }
 
     fn tend_memory(&mut self) {
-        if self.dice.one_in(3) {
-            self.queue.tracker.messages.chill_to(self.dice.below(3) as usize, &self.queue.tracker.groups);
+        if self.random.one_in(3) {
+            self.queue.tracker.messages.chill_to(self.random.below(3) as usize, &self.queue.tracker.groups);
         }
         self.reading.extend(self.queue.take_to_load());
-        let messages = 1 + self.dice.below(5);
+        let messages = 1 + self.random.below(5);
         self.read(messages);
     }
 
@@ -322,7 +322,7 @@ impl World {
         for _ in 0..messages.min(self.reading.len() as u64) {
             let stub = self.reading.remove(0);
             let record = self.store.records.get(&stub.position.0);
-            if self.dice.one_in(40) {
+            if self.random.one_in(40) {
                 self.queue.lose(stub.position);
             } else if let Some(record) = record {
                 self.queue.fill(stub.position, record.letter.clone());
@@ -334,17 +334,17 @@ impl World {
     }
 
     fn rule(&mut self) {
-        let n = self.dice.below(self.crews.len() as u64) as usize;
-        let messages = self.dice.below(4) as u32;
+        let n = self.random.below(self.crews.len() as u64) as usize;
+        let messages = self.random.below(4) as u32;
         let crew = &self.crews[n];
         let worker = crew.workers.first().map(|worker| worker.id);
-        match self.dice.below(6) {
+        match self.random.below(6) {
             0 => self.queue.pause(),
             1 | 2 => self.queue.resume(),
             3 => worker.into_iter().for_each(|id| self.queue.set_prefetch(crew.id, id, messages)),
             4 => worker.into_iter().for_each(|id| self.queue.pull(self.now_ms, crew.id, id, messages)),
             _ => {
-                let position = Position(self.dice.below(self.queue.next_position().0 + 1));
+                let position = Position(self.random.below(self.queue.next_position().0 + 1));
                 self.queue.remove_one(position);
             }
         }
@@ -353,7 +353,7 @@ impl World {
     /// Dispatches from the queue and carries out the events.
     fn look(&mut self) {
         self.keep_events();
-        if self.dice.one_in(4) {
+        if self.random.one_in(4) {
             return; // several calls may come before the next dispatch
         }
         self.queue.dispatch(self.now_ms);
@@ -433,7 +433,7 @@ impl World {
 
     /// Makes some entries of the log durable, and sends the confirmations.
     fn commit(&mut self) {
-        let entries = self.dice.below(self.store.log.len() as u64 + 1);
+        let entries = self.random.below(self.store.log.len() as u64 + 1);
         for _ in 0..entries {
             let entry = self.store.log.pop_front().unwrap();
             self.write(entry);
@@ -446,7 +446,7 @@ impl World {
             Entry::Put(position, record, id) => {
                 self.store.next = self.store.next.max(position + 1);
                 let letter = record.letter.clone();
-                if self.dice.one_in(30) {
+                if self.random.one_in(30) {
                     note!(self, "{} is refused by the store", letter.id);
                     letter.is_void.set(true);
                     if let Some((id, _)) = id {
